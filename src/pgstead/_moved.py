@@ -249,7 +249,11 @@ NAMES = {
         "operations.backups.pgbackrest_release": "check_sftp=check_pgbackrest"
     },
     "drills.fault": {"drills.cluster": "Scene=DrilledCluster"},
-    "drills.ground": {"drills.setup": "AFTER Stop Clients Rows Ground=DrillSetup"},
+    "drills.ground": {
+        "drills.setup": "AFTER Stop Ground=DrillSetup",
+        "drills.table": "Rows=Table",
+        "drills.workload": "Clients=Load",
+    },
     "engine.state": {
         "engine.state.store": "State clear draft open_state recorded_row update_materials",
         "engine.state.url": "default_url url_of",

@@ -9,15 +9,13 @@ from dataclasses import dataclass
 import psutil
 
 from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.drills.table import SECONDS
 from pgstead.drills.wire import Patience, Wire, connect
 from pgstead.errors import Refused
 from pgstead.membership import LoadBalancer
 from pgstead.pem_files import pem_file
 from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import Breakage, BreaksHosts
-
-SECONDS = 10.0
-"""For a connection, and for an answer."""
 
 NO_HOSTS = "only on the platform hosts; the `cut-` faults are similar"
 
@@ -54,10 +52,7 @@ def why_not_whole(
 
 def leader_host(groups: Groups, scope: PatroniScope, leader: str) -> LeaderHost:
     """Raises `ClientError` if the leader does not answer."""
-    with (
-        pem_file(scope.members[leader].operator.ca) as ca,
-        closing(connect(superuser_login(scope, leader, ca), Patience(SECONDS))) as wire,
-    ):
+    with closing(connect_as_superuser(scope, leader)) as wire:
         _, ahead = min(_clock(wire) for _ in range(5))
     return _host_of(groups, leader, ahead)
 
@@ -76,22 +71,24 @@ def _host_of(groups: Groups, member: str, ahead: float) -> LeaderHost:
     return LeaderHost(address, here, virtual, ahead, groups.machines[member].private_address)
 
 
-def superuser_login(scope: PatroniScope, machine: str, ca: str, database: str = "postgres") -> str:
-    """A connection string straight to that member; `ca` is the file of its authority."""
+def connect_as_superuser(scope: PatroniScope, machine: str, database: str = "postgres") -> Wire:
+    """Connect straight to that member. Raises `ClientError`."""
     from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - heavy: a tenth of a second
 
     member, role = scope.members[machine], scope.access.superuser
-    return make_conninfo(
-        host=member.address,
-        port=member.port,
-        user=role.name,
-        password=role.password,
-        dbname=database,
-        sslmode="verify-full",
-        sslrootcert=ca,
-        sslcert="/nonexistent",  # never a certificate that lies in the home folder
-        application_name="pgstead-drill",
-    )
+    with pem_file(member.operator.ca) as ca:
+        login = make_conninfo(
+            host=member.address,
+            port=member.port,
+            user=role.name,
+            password=role.password,
+            dbname=database,
+            sslmode="verify-full",
+            sslrootcert=ca,
+            sslcert="/nonexistent",  # never a certificate that lies in the home folder
+            application_name="pgstead-drill",
+        )
+        return connect(login, Patience(SECONDS))
 
 
 def _clock(wire: Wire) -> tuple[float, float]:

@@ -12,7 +12,8 @@ from pgstead.drills.fault import Damage
 from pgstead.drills.faults.members import MemberFault
 from pgstead.drills.faults.notes import Notes
 from pgstead.drills.ledger import Action, Step
-from pgstead.drills.setup import Clients, DrillSetup
+from pgstead.drills.setup import DrillSetup
+from pgstead.drills.workload import Load
 from pgstead.parallel import side_by_side
 
 
@@ -35,7 +36,7 @@ class Overlap:
 
     cluster: DrilledCluster
     what: str
-    script: Callable[[Overlap, DrillSetup, Clients], None]
+    script: Callable[[Overlap, DrillSetup, Load], None]
     at: float = field(default_factory=time.monotonic)
     hold: float = 0.0
     steps: list[Step] = field(default_factory=list)

@@ -16,7 +16,8 @@ from pgstead.drills.faults.members import FILTER, LAG_RATE, MEMBER_FAULTS, Membe
 from pgstead.drills.ledger import Action
 from pgstead.drills.overlap import Overlap
 from pgstead.drills.schedule import ScheduledFault, schedule
-from pgstead.drills.setup import Clients, DrillSetup
+from pgstead.drills.setup import DrillSetup
+from pgstead.drills.workload import Load
 from pgstead.errors import PgsteadError
 from pgstead.parallel import side_by_side
 from pgstead.platforms.faults import Breakage
@@ -67,7 +68,7 @@ class _Script:
     members: Sequence[str]
     shared: Sequence[str]
 
-    def __call__(self, overlap: Overlap, setup: DrillSetup, clients: Clients) -> None:
+    def __call__(self, overlap: Overlap, setup: DrillSetup, clients: Load) -> None:
         del clients
         began, over = time.monotonic(), threading.Event()
         locks: defaultdict[object, threading.Lock] = defaultdict(threading.Lock)

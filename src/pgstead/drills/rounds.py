@@ -5,10 +5,7 @@ What was broken is repaired however the round ends, also after an error or Ctrl-
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
@@ -17,8 +14,10 @@ from pgstead.drills.fault import Damage, Fault
 from pgstead.drills.judge import judge
 from pgstead.drills.ledger import Course, Heard, Ledger, Step, Work
 from pgstead.drills.overlap import Overlap
-from pgstead.drills.setup import Clients, DrillSetup, Rows
+from pgstead.drills.setup import DrillSetup
+from pgstead.drills.table import Table
 from pgstead.drills.verdict import Verdict
+from pgstead.drills.workload import Load
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.waiting import wait
 
@@ -71,10 +70,16 @@ def run(setup: DrillSetup, fault: Fault, number: int) -> Verdict:
     cluster = setup.look()
     started, began = datetime.now(UTC), time.monotonic()
     notes = _Notes()
-    with _table(setup) as table:
-        with _writing(setup, cluster, fault, notes) as load:
+    setup.table.make()
+    try:
+        load = setup.start_for(cluster, fault.name) if setup.start_for else setup.start()
+        try:
             _disturb(setup, fault, cluster, load, notes)
-        found = _found(table, notes)
+        finally:
+            notes.ended = load.end()
+        found = _found(setup.table, notes)
+    finally:
+        setup.table.drop()
     ledger = Ledger(
         fault.name,
         number,
@@ -93,30 +98,10 @@ def run(setup: DrillSetup, fault: Fault, number: int) -> Verdict:
     return judge(ledger, found)
 
 
-@contextmanager
-def _table(setup: DrillSetup) -> Iterator[Rows]:
-    setup.table.make()
-    try:
-        yield setup.table
-    finally:
-        setup.table.drop()
-
-
-@contextmanager
-def _writing(
-    setup: DrillSetup, cluster: DrilledCluster, fault: Fault, notes: _Notes
-) -> Iterator[Clients]:
-    load = setup.start_for(cluster, fault.name) if setup.start_for else setup.start()
-    try:
-        yield load
-    finally:
-        notes.ended = load.end()
-
-
 def _disturb(
-    setup: DrillSetup, fault: Fault, cluster: DrilledCluster, load: Clients, notes: _Notes
+    setup: DrillSetup, fault: Fault, cluster: DrilledCluster, load: Load, notes: _Notes
 ) -> None:
-    _await(setup, load, BASELINE, BASELINE_DEADLINE, Work.WRITE, Work.READ)
+    setup.await_steady(load, BASELINE, BASELINE_DEADLINE, Work.WRITE, Work.READ)
     with setup.step():
         notes.called = time.monotonic()
         damage = fault.strike(cluster)
@@ -131,12 +116,12 @@ def _disturb(
         notes.restored = time.monotonic()
     try:
         notes.whole = _whole(setup)
-        _await(setup, load, STEADY, setup.patience, Work.WRITE, Work.READ)
+        setup.await_steady(load, STEADY, setup.patience, Work.WRITE, Work.READ)
     except NotReady as error:
         notes.problem = "; ".join(filter(None, (notes.problem, error.message)))
 
 
-def _endure(setup: DrillSetup, damage: Damage, load: Clients, notes: _Notes) -> None:
+def _endure(setup: DrillSetup, damage: Damage, load: Load, notes: _Notes) -> None:
     """Wait for as long as the damage or its script lasts, or until all writers have recovered."""
     if isinstance(damage, Overlap):
         notes.steps = damage.steps
@@ -150,21 +135,10 @@ def _endure(setup: DrillSetup, damage: Damage, load: Clients, notes: _Notes) -> 
         notes.unaided = load.steady(Work.WRITE, STEADY)
         return
     try:
-        _await(setup, load, STEADY, setup.patience, Work.WRITE)
+        setup.await_steady(load, STEADY, setup.patience, Work.WRITE)
     except NotReady as error:
         notes.unaided = False
         setup.tell(f"repairing, since writes did not recover by themselves: {error.message}")
-
-
-def _await(setup: DrillSetup, load: Clients, steady: float, deadline: float, *works: Work) -> None:
-    """Wait until all these clients have been steady for so many seconds. Raises `NotReady`."""
-    wait(
-        lambda: all(load.steady(work, steady) for work in works),
-        deadline=deadline,
-        what=f"all clients to {' and '.join(works)} without a gap",
-        error=lambda: "; ".join(filter(None, map(load.halting, works))),
-        sleep=setup.stop.pause,
-    )
 
 
 def _restore(setup: DrillSetup, damage: Damage) -> None:
@@ -172,7 +146,6 @@ def _restore(setup: DrillSetup, damage: Damage) -> None:
 
     Raises `PgsteadError` if it cannot be repaired.
     """
-    unhurried = threading.Event()
     errors: list[PgsteadError] = []
 
     def attempt() -> bool:
@@ -184,11 +157,8 @@ def _restore(setup: DrillSetup, damage: Damage) -> None:
             return False
         return True
 
-    def let_pass(seconds: float) -> None:
-        unhurried.wait(seconds)
-
     try:
-        wait(attempt, deadline=RESTORING, what="it", interval=AGAIN, sleep=let_pass)
+        wait(attempt, deadline=RESTORING, what="it", interval=AGAIN, sleep=time.sleep)
     except NotReady:
         raise NotReady(
             f"the drill {damage.what}, and cannot repair it: {errors[-1].message}",
@@ -221,7 +191,7 @@ def _whole(setup: DrillSetup) -> float:
     return since[0]
 
 
-def _found(table: Rows, notes: _Notes) -> list[int] | None:
+def _found(table: Table, notes: _Notes) -> list[int] | None:
     try:
         return table.rows()
     except NotReady as error:

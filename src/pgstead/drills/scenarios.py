@@ -15,15 +15,13 @@ from pgstead.clusters.groups import api
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import members, selection
 from pgstead.drills.faults.members import MemberFault
-from pgstead.drills.host import superuser_login
+from pgstead.drills.host import connect_as_superuser
 from pgstead.drills.ledger import Action, Work
 from pgstead.drills.overlap import Injected, Overlap
-from pgstead.drills.setup import Clients, DrillSetup
-from pgstead.drills.table import SECONDS
-from pgstead.drills.wire import Patience, connect
+from pgstead.drills.setup import DrillSetup
+from pgstead.drills.workload import Load
 from pgstead.errors import ClientError, NotReady
 from pgstead.parallel import side_by_side
-from pgstead.pem_files import pem_file
 from pgstead.waiting import wait
 
 WRITES_ARE_BACK = "write_outage <= 15s"
@@ -63,7 +61,7 @@ class _Round:
 
     overlap: Overlap
     setup: DrillSetup
-    clients: Clients
+    clients: Load
 
     @property
     def cluster(self) -> DrilledCluster:
@@ -98,21 +96,11 @@ class _Round:
     def await_writes(self) -> None:
         """Raises `NotReady` unless all writers work from some moment on."""
         self.clients.forget()
-        wait(
-            lambda: self.clients.steady(Work.WRITE, STEADY),
-            deadline=self.setup.patience,
-            what="all clients to write without a gap",
-            error=lambda: self.clients.halting(Work.WRITE),
-            sleep=self.setup.stop.pause,
-        )
+        self.setup.await_steady(self.clients, STEADY, self.setup.patience, Work.WRITE)
 
     def number(self, member: str, query: str) -> int:
-        scope = self.cluster.scope
-        with (
-            pem_file(scope.members[member].operator.ca) as ca,
-            closing(connect(superuser_login(scope, member, ca), Patience(SECONDS))) as session,
-        ):
-            return int(session.rows(query)[0][0] or 0)
+        with closing(connect_as_superuser(self.cluster.scope, member)) as session:
+            return session.number(query)
 
     def view(self, asked: str) -> ClusterView:
         return api(self.cluster.scope.members[asked]).cluster()
@@ -239,7 +227,7 @@ class Scenario:
         """Nothing is broken until the round runs the script."""
         return Overlap(cluster, self.title, self._run)
 
-    def _run(self, overlap: Overlap, setup: DrillSetup, clients: Clients) -> None:
+    def _run(self, overlap: Overlap, setup: DrillSetup, clients: Load) -> None:
         """Writes have to come back while the leader is still dead or sick."""
         round_ = _Round(overlap, setup, clients)
         self.script(round_)

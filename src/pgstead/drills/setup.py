@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Protocol
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.ledger import Log, Work
+from pgstead.drills.ledger import Work
+from pgstead.drills.table import Table
+from pgstead.drills.workload import Load
 from pgstead.errors import Interrupted
+from pgstead.waiting import wait
 
 AFTER = "`pgstead status` shows whether all is well; you can run the drill again"
 
@@ -32,48 +34,6 @@ class Stop:
             raise Interrupted("stopped; what was broken is repaired", hint=AFTER)
 
 
-class Clients(Protocol):
-    """The clients of a round; see `workload.Load`."""
-
-    @property
-    def began(self) -> float:
-        """When they were started."""
-
-    def forget(self) -> None:
-        """Have `steady` count from now."""
-
-    def steady(self, work: Work, seconds: float) -> bool:
-        """Whether all clients of this kind have been steady for so many seconds."""
-
-    def halting(self, work: Work) -> str:
-        """Which of them are stuck, and their last errors; empty if none is."""
-
-    def end(self) -> float:
-        """End all clients; gives the time after which nothing more was sent."""
-
-    def logs(self) -> tuple[Log, ...]:
-        """The logs of all clients."""
-
-
-class Rows(Protocol):
-    """The table that the clients write to; see `table.Table`."""
-
-    def make(self) -> None:
-        """Create it, empty. Raises `NotReady`."""
-
-    def rows(self) -> list[int]:
-        """All ids in it, duplicates included. Raises `NotReady`."""
-
-    def fill(self, size: int, *, row_bytes: int = ..., deadline: float = ...) -> None:
-        """Commit about `size` bytes of WAL, in a table beside it. Raises `NotReady`."""
-
-    def truncate_filler(self, *, deadline: float = ...) -> None:
-        """Empty that table. Raises `NotReady`."""
-
-    def drop(self) -> None:
-        """Drop it, if that is possible at once."""
-
-
 @dataclass(frozen=True)
 class DrillSetup:
     """What a round works with.
@@ -86,8 +46,8 @@ class DrillSetup:
     replaces `start` where the clients depend on the leader and on the fault's name.
     """
 
-    table: Rows
-    start: Callable[[], Clients]
+    table: Table
+    start: Callable[[], Load]
     look: Callable[[], DrilledCluster]
     trouble: Callable[[], str]
     tell: Callable[[str], None]
@@ -95,4 +55,14 @@ class DrillSetup:
     step: Callable[[], AbstractContextManager[None]] = nullcontext
     heard: Callable[[datetime], Iterable[tuple[datetime, str]]] = lambda _: ()
     patience: float = 300.0
-    start_for: Callable[[DrilledCluster, str], Clients] | None = None
+    start_for: Callable[[DrilledCluster, str], Load] | None = None
+
+    def await_steady(self, load: Load, seconds: float, deadline: float, *works: Work) -> None:
+        """Wait until all these clients have been steady for so many seconds. Raises `NotReady`."""
+        wait(
+            lambda: all(load.steady(work, seconds) for work in works),
+            deadline=deadline,
+            what=f"all clients to {' and '.join(works)} without a gap",
+            error=lambda: "; ".join(filter(None, map(load.halting, works))),
+            sleep=self.stop.pause,
+        )

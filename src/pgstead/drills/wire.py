@@ -54,6 +54,10 @@ class Wire:
         with _understood():
             return _texts(self._result(limit))
 
+    def number(self, sql: str) -> int:
+        """The one value that a query gives; 0 for NULL."""
+        return int(self.rows(sql)[0][0] or 0)
+
     def begin(self, sql: str) -> _Limit:
         """Send a statement; gives the time limit for its answer, which need not be read."""
         limit = _Limit(self._patience, "an answer")

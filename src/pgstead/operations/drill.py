@@ -29,10 +29,10 @@ from pgstead.drills.random_faults import RandomFaults
 from pgstead.drills.result import Drilled
 from pgstead.drills.scenarios import SCENARIOS, Scenario
 from pgstead.drills.schedule import round_seeds
-from pgstead.drills.setup import Clients, DrillSetup, Stop
+from pgstead.drills.setup import DrillSetup, Stop
 from pgstead.drills.table import Table
 from pgstead.drills.verdict import Verdict
-from pgstead.drills.workload import DIRECT, DIRECT_TIMEOUT, Endpoints, start
+from pgstead.drills.workload import DIRECT, DIRECT_TIMEOUT, Endpoints, Load, start
 from pgstead.drivers import Driver, connection_string
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
@@ -354,7 +354,7 @@ def _setup(
     endpoints = _endpoints(session)
     primary = connections(session)[Target.PRIMARY]
 
-    def start_for(cluster: DrilledCluster, fault: str) -> Clients:
+    def start_for(cluster: DrilledCluster, fault: str) -> Load:
         frozen, used = fault in FREEZING, endpoints
         if direct:
             used = _with_direct(endpoints, [session], cluster.leader, frozen=frozen)
@@ -430,7 +430,7 @@ def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[
         held,
         patience=wanted.patience,
     )
-    return setup, sites.SiteSwap(second.here.name, lambda: promote(second), lambda: promote(first))
+    return setup, sites.site_swap(second.here.name, lambda: promote(second), lambda: promote(first))
 
 
 def _trouble(session: Session) -> str:

@@ -97,10 +97,11 @@ ENDLESS = (
     sys.executable,
     "-c",
     """
+from dataclasses import replace
 from pgstead.cli import main
 from pgstead.drills.faults import ALL
-assert ALL["etcd-down"].hold
-object.__setattr__(ALL["etcd-down"], "hold", 900.0)
+fault, strike = ALL["etcd-down"], ALL["etcd-down"].strike
+object.__setattr__(fault, "strike", lambda cluster: replace(strike(cluster), hold=900.0))
 main()
 """,
 )

@@ -15,7 +15,6 @@ import pytest
 from pgstead.clusters.groups import group
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import ALL
-from pgstead.drills.faults.load import BulkLoad
 from pgstead.drills.faults.notes import Notes, bring_back
 from pgstead.drills.faults.repair import KINDS, Start, from_words, to_words
 from pgstead.drills.host import NO_HOSTS, LeaderHost, why_not_whole
@@ -173,7 +172,7 @@ def test_the_leader_is_frozen_and_thawed(platform: Breakable) -> None:
     ("name", "what"), [("bulk-load", "power_off"), ("bulk-load-frozen", "freeze")]
 )
 def test_the_leader_is_lost_in_the_middle_of_a_load(
-    platform: Breakable, name: str, what: str
+    platform: Breakable, monkeypatch: pytest.MonkeyPatch, name: str, what: str
 ) -> None:
     @contextmanager
     def loaded(cluster: DrilledCluster) -> Iterator[None]:
@@ -181,9 +180,8 @@ def test_the_leader_is_lost_in_the_middle_of_a_load(
         yield
         platform.done.append(("load ends",))
 
-    fault = ALL[name]
-    assert isinstance(fault, BulkLoad)
-    damage = replace(fault, loaded=loaded).strike(cluster_of(platform))
+    monkeypatch.setattr("pgstead.drills.faults.load.loaded", loaded)
+    damage = ALL[name].strike(cluster_of(platform))
     struck = (what, "postgres-1", "boot of postgres-1")
     assert platform.done == [("load", "postgres-1"), struck, ("load ends",)]
     assert damage.what.endswith("postgres-1 while a transaction wrote 100 MB")

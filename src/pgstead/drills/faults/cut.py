@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.damage import Struck, ending, strike
+from pgstead.drills.faults.damage import SingleFault, Struck, ending, strike
 from pgstead.drills.faults.repair import Mend
 from pgstead.platforms.faults import Breakage, Cut
 
@@ -25,29 +26,17 @@ WAYS = {
 """What is dropped, by the end of the fault's name: in words, sent packets, received packets."""
 
 
-@dataclass(frozen=True, slots=True)
-class CutOff:
-    """Drops the leader's packets to and from some machines."""
-
-    name: str
-    title: str
-    peers: Callable[[DrilledCluster], tuple[str, ...]]
-    unless: Callable[[DrilledCluster], str | None]
-    lasts: Callable[[DrilledCluster], float]
-    sent: bool
-    received: bool
-
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible without such machines, or if the platform cannot drop packets."""
-        return self.unless(cluster) or cluster.platform.breaking().cannot(
-            Breakage.CUT, cluster.leader
-        )
-
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        packets = between(cluster, cluster.leader, self.peers(cluster))
-        cut = replace(packets, sent=self.sent, received=self.received)
-        what = f"{cluster.leader} loses {direction(cut)} {', '.join(cut.peers)}"
-        return replace(lose(cluster, cut, what), hold=self.lasts(cluster))
+def _cut_off(
+    peers: Callable[[DrilledCluster], tuple[str, ...]],
+    lasts: Callable[[DrilledCluster], float],
+    cluster: DrilledCluster,
+    *,
+    sent: bool,
+    received: bool,
+) -> Struck:
+    cut = replace(between(cluster, cluster.leader, peers(cluster)), sent=sent, received=received)
+    what = f"{cluster.leader} loses {direction(cut)} {', '.join(cut.peers)}"
+    return replace(lose(cluster, cut, what), hold=lasts(cluster))
 
 
 def between(cluster: DrilledCluster, machine: str, others: Sequence[str]) -> Cut:
@@ -94,14 +83,11 @@ _FROM = (
 )
 
 FAULTS = tuple(
-    CutOff(
+    SingleFault(
         f"cut-{name}{end}",
         f"the leader cut off from {title}, {words}",
-        peers,
-        unless,
-        lasts,
-        sent,
-        received,
+        partial(_cut_off, peers, lasts, sent=sent, received=received),
+        [unless, selection.cannot(Breakage.CUT)],
     )
     for name, title, peers, unless, lasts in _FROM
     for end, (words, sent, received) in WAYS.items()

@@ -9,25 +9,30 @@ from dataclasses import dataclass
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.notes import Notes
 from pgstead.drills.faults.repair import Undo
-from pgstead.platforms.base import Platform
+from pgstead.drills.faults.selection import Check
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class Struck:
     """Implements `drills.fault.Damage`."""
 
     what: str
     at: float
-    hold: float
-    undos: tuple[Undo, ...]
-    platform: Platform
-    notes: Notes
+    restore: Callable[[], None]
+    hold: float = 0.0
 
-    def restore(self) -> None:
-        """Repair what was broken, and remove it from the notes."""
-        for undo in self.undos:
-            undo.undo(self.platform)
-        self.notes.remove(self.undos)
+
+@dataclass(frozen=True, slots=True)
+class SingleFault:
+    """Implements `drills.fault.Fault`. It is not possible if one of its `checks` gives a reason."""
+
+    name: str
+    title: str
+    strike: Callable[[DrilledCluster], Struck]
+    checks: Sequence[Check] = ()
+
+    def refused(self, cluster: DrilledCluster) -> str | None:
+        return next((reason for check in self.checks if (reason := check(cluster))), None)
 
 
 def strike(
@@ -44,13 +49,18 @@ def strike(
     everything is repaired before the error is passed on.
     """
     notes = Notes(cluster.notes, cluster.share_notes)
+
+    def restore() -> None:
+        for undo in undos:
+            undo.undo(cluster.platform)
+        notes.remove(undos)
+
     notes.add(undos)
     try:
-        at = act()
+        return Struck(what, act(), restore, hold)
     except BaseException:
-        Struck(what, 0.0, hold, tuple(undos), cluster.platform, notes).restore()
+        restore()
         raise
-    return Struck(what, at, hold, tuple(undos), cluster.platform, notes)
 
 
 def beginning(act: Callable[[], object]) -> Callable[[], float]:

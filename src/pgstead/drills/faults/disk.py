@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from pgstead import agent
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.damage import Struck, ending, strike
+from pgstead.drills.faults.damage import SingleFault, Struck, ending, strike
 from pgstead.drills.faults.repair import ReleaseDisk, Remove, hanging_disk
-from pgstead.errors import PgsteadError, PlatformError, Refused
+from pgstead.errors import PlatformError, Refused
 from pgstead.machine import Machine, path
 
 SMALL = 10 * 2**30
@@ -24,37 +22,23 @@ FILLING = 120.0
 """The longest that filling may take, in seconds."""
 
 
-@dataclass(frozen=True, slots=True)
-class DiskFull:
-    """Fills the file system of the leader's data to the last block."""
+def _fill(cluster: DrilledCluster) -> Struck:
+    """Fill the file system of the leader's data to the last block."""
+    machine, place = cluster.leader, _own_file_system(cluster)
+    ballast = f"{place.rstrip('/')}/{BALLAST}"
 
-    name: str = "disk-full"
-    title: str = "the leader's disk full"
+    def fill() -> None:
+        words = agent.command("disks/fill.py", ballast)
+        done = cluster.platform.reach(machine).run(words, timeout=FILLING)
+        if done.code != 0:
+            raise PlatformError(f"{machine}: cannot fill {place}: {done.stderr.strip()}")
 
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible unless the data is on a small file system of its own."""
-        few = selection.too_few_standbys(cluster)
-        if few:
-            return few
-        try:
-            _own_file_system(cluster)
-        except PgsteadError as error:
-            return error.message
-        return None
+    what, undos = f"filled {place} on {machine}", [Remove(machine, ballast)]
+    return strike(cluster, what, ending(fill), undos=undos, hold=LASTS)
 
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        """Fill it with a file."""
-        machine, place = cluster.leader, _own_file_system(cluster)
-        ballast = f"{place.rstrip('/')}/{BALLAST}"
 
-        def fill() -> None:
-            words = agent.command("disks/fill.py", ballast)
-            done = cluster.platform.reach(machine).run(words, timeout=FILLING)
-            if done.code != 0:
-                raise PlatformError(f"{machine}: cannot fill {place}: {done.stderr.strip()}")
-
-        what, undos = f"filled {place} on {machine}", [Remove(machine, ballast)]
-        return strike(cluster, what, ending(fill), undos=undos, hold=LASTS)
+def _cannot_fill(cluster: DrilledCluster) -> str | None:
+    return selection.error_of(lambda: _own_file_system(cluster))
 
 
 def _own_file_system(cluster: DrilledCluster) -> str:
@@ -81,11 +65,7 @@ def _data_folder(machine: Machine) -> str:
 
 def cannot_hang(cluster: DrilledCluster) -> str | None:
     """Why no disk can be made to hang here; None if one can."""
-    try:
-        hanging_disk(cluster.platform, cluster.leader, "check")
-    except PgsteadError as error:
-        return error.message
-    return None
+    return selection.error_of(lambda: hanging_disk(cluster.platform, cluster.leader, "check"))
 
 
 def hang(cluster: DrilledCluster, machine: str) -> Struck:
@@ -96,4 +76,8 @@ def hang(cluster: DrilledCluster, machine: str) -> Struck:
     return strike(cluster, f"the disk of {machine} hangs", act, undos=[ReleaseDisk(machine)])
 
 
-FAULTS = (DiskFull(),)
+FAULTS = (
+    SingleFault(
+        "disk-full", "the leader's disk full", _fill, [selection.too_few_standbys, _cannot_fill]
+    ),
+)

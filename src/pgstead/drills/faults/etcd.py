@@ -2,30 +2,26 @@
 
 from __future__ import annotations
 
-from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.machines import Dead
+from pgstead.drills.faults.machines import dead
 
 MINUTE = 60.0
 
 
-def _no_replica(cluster: DrilledCluster) -> str | None:
-    return selection.no_etcd(cluster) or selection.too_few_standbys(cluster)
-
-
 FAULTS = (
-    Dead(
+    dead(
         "etcd-down",
         "all of etcd down for a minute",
         lambda cluster: cluster.etcd,
         selection.no_etcd,
-        MINUTE,
+        hold=MINUTE,
     ),
-    Dead(
+    dead(
         "etcd-and-replica-down",
         "all of etcd and a replica down for a minute",
         lambda cluster: (*cluster.etcd, selection.replica(cluster)),
-        _no_replica,
-        MINUTE,
+        selection.no_etcd,
+        selection.too_few_standbys,
+        hold=MINUTE,
     ),
 )

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import signal
-from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.damage import Struck, beginning, strike
+from pgstead.drills.faults.damage import SingleFault, Struck, beginning, strike
 from pgstead.drills.faults.hosts import strike_host
 from pgstead.drills.faults.processes import out_of_reach, running, told
 from pgstead.drills.faults.repair import Continue, Thaw
@@ -16,40 +15,18 @@ from pgstead.platforms.faults import Breakage, HostFault
 PROGRAM = "postgres"
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderFrozen:
-    """Freezes the leader's whole machine, and the others on its host where that is possible."""
-
-    name: str = "leader-frozen"
-    title: str = "the leader's machine frozen"
-
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible if nobody could take over, or the platform cannot freeze machines."""
-        few = selection.too_few_standbys(cluster)
-        return few or cluster.platform.breaking().cannot(Breakage.FREEZE, cluster.leader)
-
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        if cluster.host:
-            return strike_host(cluster, cluster.host, HostFault.FROZEN)
-        return freeze_machine(cluster, cluster.leader)
+def _freeze_leader(cluster: DrilledCluster) -> Struck:
+    """Freeze the leader's whole machine, and the others on its host where that is possible."""
+    if cluster.host:
+        return strike_host(cluster, cluster.host, HostFault.FROZEN)
+    return freeze_machine(cluster, cluster.leader)
 
 
-@dataclass(frozen=True, slots=True)
-class PostgresFrozen:
-    """Freezes only PostgreSQL: Patroni keeps running, and has to notice."""
-
-    name: str = "postgres-frozen"
-    title: str = "PostgreSQL alone frozen on the leader"
-
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible if nobody could take over, or no signal can be sent."""
-        few = selection.too_few_standbys(cluster)
-        return few or out_of_reach(cluster.platform, cluster.leader, PROGRAM)
-
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        if cluster.host:  # one command, which tells exactly when
-            return strike_host(cluster, cluster.host, HostFault.POSTGRES_FROZEN)
-        return freeze_postgres(cluster, cluster.leader)
+def _freeze_leaders_postgres(cluster: DrilledCluster) -> Struck:
+    """Freeze only PostgreSQL: Patroni keeps running, and has to notice."""
+    if cluster.host:  # one command, which tells exactly when
+        return strike_host(cluster, cluster.host, HostFault.POSTGRES_FROZEN)
+    return freeze_postgres(cluster, cluster.leader)
 
 
 def freeze_machine(cluster: DrilledCluster, machine: str) -> Struck:
@@ -73,4 +50,22 @@ def freeze_postgres(cluster: DrilledCluster, machine: str) -> Struck:
     return strike(cluster, what, beginning(freeze), undos=[Continue(machine, PROGRAM)])
 
 
-FAULTS = (LeaderFrozen(), PostgresFrozen())
+LEADER_FROZEN = SingleFault(
+    "leader-frozen",
+    "the leader's machine frozen",
+    _freeze_leader,
+    [selection.too_few_standbys, selection.cannot(Breakage.FREEZE)],
+)
+
+FAULTS = (
+    LEADER_FROZEN,
+    SingleFault(
+        "postgres-frozen",
+        "PostgreSQL alone frozen on the leader",
+        _freeze_leaders_postgres,
+        [
+            selection.too_few_standbys,
+            lambda cluster: out_of_reach(cluster, cluster.leader, PROGRAM),
+        ],
+    ),
+)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import cast
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.damage import Struck, strike
+from pgstead.drills.faults.damage import SingleFault, Struck, strike
 from pgstead.drills.faults.repair import RestoreHost
 from pgstead.drills.host import LeaderHost
 from pgstead.errors import Refused
@@ -35,21 +34,18 @@ def strike_host(cluster: DrilledCluster, host: LeaderHost, how: HostFault) -> St
     return strike(cluster, what, act, undos=[RestoreHost(host.machines)])
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderUnplugged:
+def _unplug_leader(cluster: DrilledCluster) -> Struck:
     """Everything on the leader's host runs on, but none of the stack's packets passes."""
-
-    name: str = "leader-unplugged"
-    title: str = "the leader's host cut off from the network"
-
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible if nobody could take over, or the host cannot be broken as a whole."""
-        return selection.too_few_standbys(cluster) or (None if cluster.host else cluster.no_host)
-
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        if cluster.host is None:
-            raise Refused(f"{self.name} is not possible now: {cluster.no_host}")
-        return strike_host(cluster, cluster.host, HostFault.UNPLUGGED)
+    if cluster.host is None:
+        raise Refused(f"leader-unplugged is not possible now: {cluster.no_host}")
+    return strike_host(cluster, cluster.host, HostFault.UNPLUGGED)
 
 
-FAULTS = (LeaderUnplugged(),)
+FAULTS = (
+    SingleFault(
+        "leader-unplugged",
+        "the leader's host cut off from the network",
+        _unplug_leader,
+        [selection.too_few_standbys, selection.no_host],
+    ),
+)

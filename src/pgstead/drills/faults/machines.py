@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
 
 from pgstead.clusters.groups import layers
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.damage import Struck, beginning, strike
+from pgstead.drills.faults.damage import SingleFault, Struck, beginning, strike
 from pgstead.drills.faults.hosts import strike_host
 from pgstead.drills.faults.repair import Start
 from pgstead.errors import Refused
+from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import HostFault
 
@@ -22,37 +21,32 @@ SEEN = 5.0
 Names = tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Dead:
-    """Cuts the power of some machines at the same moment, until they are started again.
-
-    With `whole_host`, the leader's host dies where that is possible, with all machines on it.
-    """
-
-    name: str
-    title: str
-    whom: Callable[[DrilledCluster], Names]
-    unless: Callable[[DrilledCluster], str | None]
-    hold: float = 0.0
-    whole_host: bool = False
-
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible if the cluster does not have the machines for it."""
-        return self.unless(cluster)
-
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        if self.whole_host and cluster.host:
-            return strike_host(cluster, cluster.host, HostFault.DEAD)
-        return replace(power_off(cluster, self.whom(cluster)), hold=self.hold)
+def dead(
+    name: str,
+    title: str,
+    whom: Callable[[DrilledCluster], Names],
+    *checks: selection.Check,
+    hold: float = 0.0,
+) -> SingleFault:
+    """Cuts the power of some machines at the same moment, until they are started again."""
+    return SingleFault(name, title, lambda cluster: power_off(cluster, whom(cluster), hold), checks)
 
 
-def power_off(cluster: DrilledCluster, names: Names) -> Struck:
+def _kill_leader(cluster: DrilledCluster) -> Struck:
+    """The leader's host dies where that is possible, with all machines on it."""
+    if cluster.host:
+        return strike_host(cluster, cluster.host, HostFault.DEAD)
+    return power_off(cluster, (cluster.leader,))
+
+
+def power_off(cluster: DrilledCluster, names: Names, hold: float = 0.0) -> Struck:
     """Cut the power of these machines at the same moment."""
-    boots = {name: _boot(cluster.platform, name) for name in names}
+    platform = cluster.platform
+    boots = {name: _boot(platform, name) for name in names}
     chosen = [cluster.machines[name] for name in names]
     back = Start(tuple(tuple(layer) for layer in layers(chosen)))
-    act = beginning(lambda: _power_off(cluster.platform, boots))
-    return strike(cluster, f"cut the power of {', '.join(names)}", act, undos=[back])
+    act = beginning(lambda: side_by_side(lambda name: platform.power_off(name, boots[name]), boots))
+    return strike(cluster, f"cut the power of {', '.join(names)}", act, undos=[back], hold=hold)
 
 
 def _boot(platform: Platform, machine: str) -> str:
@@ -62,23 +56,13 @@ def _boot(platform: Platform, machine: str) -> str:
     return power.boot
 
 
-def _power_off(platform: Platform, boots: dict[str, str]) -> None:
-    with ThreadPoolExecutor(len(boots), thread_name_prefix="power") as pool:
-        list(pool.map(platform.power_off, boots.keys(), boots.values()))
-
-
 def _no_synchronous(cluster: DrilledCluster) -> str | None:
-    few = selection.too_few_standbys(cluster)
-    return few or (None if cluster.synchronous else "no standby is synchronous")
+    return None if cluster.synchronous else "no standby is synchronous"
 
 
 def _etcd_leader_unknown(cluster: DrilledCluster) -> str | None:
     few = selection.too_few_etcd_members(cluster)
     return few or (None if cluster.etcd_leader else "the leader of etcd is unknown")
-
-
-def _both_leaders(cluster: DrilledCluster) -> str | None:
-    return _etcd_leader_unknown(cluster) or selection.too_few_standbys(cluster)
 
 
 def _etcd_leader(cluster: DrilledCluster) -> str:
@@ -93,55 +77,47 @@ def _everything(cluster: DrilledCluster) -> Names:
     return (*cluster.load_balancers, cluster.leader, *cluster.standbys, *cluster.etcd)
 
 
-LEADER_DEAD = Dead(
-    "leader-dead",
-    "the leader's machine dead",
-    lambda cluster: (cluster.leader,),
-    selection.too_few_standbys,
-    whole_host=True,
+LEADER_DEAD = SingleFault(
+    "leader-dead", "the leader's machine dead", _kill_leader, [selection.too_few_standbys]
 )
 
 FAULTS = (
     LEADER_DEAD,
-    Dead(
+    dead(
         "standby-dead",
         "a standby's machine dead",
         lambda cluster: (selection.replica(cluster),),
         selection.too_few_standbys,
-        SEEN,
+        hold=SEEN,
     ),
-    Dead(
+    dead(
         "synchronous-standby-dead",
         "the synchronous standby's machine dead",
         lambda cluster: cluster.synchronous[:1],
+        selection.too_few_standbys,
         _no_synchronous,
-        SEEN,
+        hold=SEEN,
     ),
-    Dead(
+    dead(
         "etcd-member-dead",
         "an etcd member's machine dead",
         lambda cluster: (_etcd_follower(cluster),),
         selection.too_few_etcd_members,
-        SEEN,
+        hold=SEEN,
     ),
-    Dead(
+    dead(
         "etcd-leader-dead",
         "the machine of etcd's leader dead",
         lambda cluster: (_etcd_leader(cluster),),
         _etcd_leader_unknown,
-        SEEN,
+        hold=SEEN,
     ),
-    Dead(
+    dead(
         "both-leaders-dead",
         "the machines of the leader and of etcd's leader dead",
         lambda cluster: (cluster.leader, _etcd_leader(cluster)),
-        _both_leaders,
+        _etcd_leader_unknown,
+        selection.too_few_standbys,
     ),
-    Dead(
-        "all-dead",
-        "the whole cluster without power at once",
-        _everything,
-        selection.nothing,
-        SEEN,
-    ),
+    dead("all-dead", "the whole cluster without power at once", _everything, hold=SEEN),
 )

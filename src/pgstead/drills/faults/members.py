@@ -5,22 +5,19 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.fault import Damage
 from pgstead.drills.faults import cut, disk, freeze, machines, processes, selection
 from pgstead.drills.faults.damage import Struck, beginning, strike
 from pgstead.drills.faults.hosts import strike_host
 from pgstead.drills.faults.repair import Continue
-from pgstead.drills.host import superuser_login, whole_host
-from pgstead.drills.table import FILLER, SECONDS
-from pgstead.drills.wire import Patience, connect
+from pgstead.drills.host import connect_as_superuser, whole_host
+from pgstead.drills.table import FILLER
 from pgstead.errors import Refused
 from pgstead.membership import AGENT
-from pgstead.pem_files import pem_file
 from pgstead.platforms.faults import Breakage, HostFault
 
 LAG_RATE = 256_000
@@ -40,8 +37,8 @@ class MemberFault:
     """
 
     name: str
-    strike: Callable[[DrilledCluster, str], Damage]
-    refused: Callable[[DrilledCluster], str | None] = selection.nothing
+    strike: Callable[[DrilledCluster, str], Struck]
+    refused: selection.Check = lambda _cluster: None
     needs: tuple[str, ...] = ()
     weight: int = 1
     instant: bool = False
@@ -125,41 +122,26 @@ def _no_agents(cluster: DrilledCluster) -> str | None:
     for member in cluster.scope.members:
         if all(service.name != AGENT for service in cluster.machines[member].software.services):
             return f"{member} has no agent"
-    return _cannot(Breakage.SIGNAL, cluster)
+    return _NO_SIGNAL(cluster)
 
 
-@dataclass(frozen=True)
-class _OpenTransaction:
-    """Implements `drills.fault.Damage`. It needs no note, since it ends with its connection."""
+def _read_for_long(cluster: DrilledCluster, member: str) -> Struck:
+    """On a standby, the reader's lock holds up the replay of the filler's next TRUNCATE.
 
-    what: str
-    at: float
-    restore: Callable[[], None]
-    hold: float = 0.0
-
-
-def _read_for_long(cluster: DrilledCluster, member: str) -> Damage:
-    """On a standby, the reader's lock holds up the replay of the filler's next TRUNCATE."""
-    scope = cluster.scope
-    with pem_file(scope.members[member].operator.ca) as ca, ExitStack() as opened:
-        login = superuser_login(scope, member, ca, scope.access.databases[0].name)
-        session = opened.enter_context(closing(connect(login, Patience(SECONDS))))
+    It needs no note, since it ends with its connection.
+    """
+    database = cluster.scope.access.databases[0].name
+    with ExitStack() as opened:
+        session = connect_as_superuser(cluster.scope, member, database)
+        opened.callback(session.close)
         if session.rows("SELECT pg_is_in_recovery()") != [("t",)]:
             raise Refused(f"{member} is not a standby")
         session.rows(f"BEGIN; SELECT FROM {FILLER} LIMIT 1")
         what = f"a reader on {member} keeps its transaction open"
-        return _OpenTransaction(what, time.monotonic(), opened.pop_all().close)
+        return Struck(what, time.monotonic(), opened.pop_all().close)
 
 
-def _cannot(breakage: Breakage, cluster: DrilledCluster) -> str | None:
-    return cluster.platform.breaking().cannot(breakage, cluster.leader)
-
-
-def _no_host(cluster: DrilledCluster) -> str | None:
-    return None if cluster.host else cluster.no_host
-
-
-_NO_CUT, _NO_SIGNAL = partial(_cannot, Breakage.CUT), partial(_cannot, Breakage.SIGNAL)
+_NO_CUT, _NO_SIGNAL = selection.cannot(Breakage.CUT), selection.cannot(Breakage.SIGNAL)
 
 LAG = MemberFault("lag", _lag, _NO_CUT, (FILTER,), 2)
 REPLICATION_CUT = MemberFault("replication-cut", _cut_replication, _NO_CUT, (FILTER,), 2)
@@ -173,7 +155,7 @@ POWER_OFF = MemberFault(
     weight=4,
 )
 HOST_DEAD = MemberFault(
-    "host-dead", partial(_break_host, HostFault.DEAD), _no_host, (POWER, FILTER), 4
+    "host-dead", partial(_break_host, HostFault.DEAD), selection.no_host, (POWER, FILTER), 4
 )
 
 MEMBER_FAULTS: Mapping[str, MemberFault] = {
@@ -182,10 +164,13 @@ MEMBER_FAULTS: Mapping[str, MemberFault] = {
         POWER_OFF,
         HOST_DEAD,
         MemberFault(
-            "host-unplugged", partial(_break_host, HostFault.UNPLUGGED), _no_host, (POWER, FILTER)
+            "host-unplugged",
+            partial(_break_host, HostFault.UNPLUGGED),
+            selection.no_host,
+            (POWER, FILTER),
         ),
         MemberFault("etcd-power-off", _power_off_etcd, selection.no_etcd, (POWER,)),
-        MemberFault("frozen", freeze.freeze_machine, partial(_cannot, Breakage.FREEZE), (POWER,)),
+        MemberFault("frozen", freeze.freeze_machine, selection.cannot(Breakage.FREEZE), (POWER,)),
         MemberFault("postgres-frozen", freeze.freeze_postgres, _NO_SIGNAL, (POWER,)),
         MemberFault(
             "postgres-killed",

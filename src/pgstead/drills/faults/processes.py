@@ -3,39 +3,34 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
-from pgstead.drills.faults.damage import Struck, beginning, strike
-from pgstead.errors import PgsteadError, Refused
+from pgstead.drills.faults.damage import SingleFault, Struck, beginning, strike
+from pgstead.errors import Refused
 from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import Breakage, Process
 
 
-@dataclass(frozen=True, slots=True)
-class Killed:
+def _killed(
+    name: str,
+    title: str,
+    program: str,
+    where: Callable[[DrilledCluster], str] = lambda cluster: cluster.leader,
+    checks: Sequence[selection.Check] = (),
+) -> SingleFault:
     """Kills all processes of a program on one machine at once.
 
     PostgreSQL's child processes have the same name as the server, and die with it: none of them can
     still confirm a write.
     """
-
-    name: str
-    title: str
-    program: str
-    where: Callable[[DrilledCluster], str]
-    unless: Callable[[DrilledCluster], str | None]
-
-    def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible without such a machine, or if no signal can be sent there."""
-        return self.unless(cluster) or out_of_reach(
-            cluster.platform, self.where(cluster), self.program
-        )
-
-    def strike(self, cluster: DrilledCluster) -> Struck:
-        return kill(self.program, cluster, self.where(cluster))
+    return SingleFault(
+        name,
+        title,
+        lambda cluster: kill(program, cluster, where(cluster)),
+        [*checks, lambda cluster: out_of_reach(cluster, where(cluster), program)],
+    )
 
 
 def kill(program: str, cluster: DrilledCluster, machine: str) -> Struck:
@@ -47,16 +42,10 @@ def kill(program: str, cluster: DrilledCluster, machine: str) -> Struck:
     return strike(cluster, f"killed {told(program, found)} on {machine}", act)
 
 
-def out_of_reach(platform: Platform, machine: str, program: str) -> str | None:
+def out_of_reach(cluster: DrilledCluster, machine: str, program: str) -> str | None:
     """Why no signal can be sent to that program; None if one can."""
-    reason = platform.breaking().cannot(Breakage.SIGNAL, machine)
-    if reason:
-        return reason
-    try:
-        running(platform, machine, program)
-    except PgsteadError as error:
-        return error.message
-    return None
+    reason = cluster.platform.breaking().cannot(Breakage.SIGNAL, machine)
+    return reason or selection.error_of(lambda: running(cluster.platform, machine, program))
 
 
 def running(platform: Platform, machine: str, program: str) -> list[Process]:
@@ -73,25 +62,13 @@ def told(program: str, found: list[Process]) -> str:
 
 
 FAULTS = (
-    Killed(
-        "postgres-killed",
-        "PostgreSQL killed on the leader",
-        "postgres",
-        lambda cluster: cluster.leader,
-        selection.nothing,
-    ),
-    Killed(
-        "patroni-killed",
-        "Patroni alone killed on the leader",
-        "patroni",
-        lambda cluster: cluster.leader,
-        selection.nothing,
-    ),
-    Killed(
+    _killed("postgres-killed", "PostgreSQL killed on the leader", "postgres"),
+    _killed("patroni-killed", "Patroni alone killed on the leader", "patroni"),
+    _killed(
         "load-balancer-killed",
         "HAProxy killed",
         "haproxy",
         lambda cluster: cluster.load_balancers[0],
-        selection.no_load_balancer,
+        [selection.no_load_balancer],
     ),
 )

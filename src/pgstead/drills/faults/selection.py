@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from pgstead.drills.cluster import DrilledCluster
+from pgstead.errors import PgsteadError
+from pgstead.platforms.faults import Breakage
+
+Check = Callable[[DrilledCluster], str | None]
+"""Says why a fault is not possible; None if it is."""
 
 MAJORITY = 3
 """The fewest members of an etcd cluster that can lose one."""
@@ -11,9 +18,23 @@ TTL = 30
 """Patroni's default for `ttl`, in seconds (its documentation, "Dynamic configuration")."""
 
 
-def nothing(cluster: DrilledCluster) -> None:
-    """For faults that are possible in every cluster."""
-    del cluster
+def cannot(breakage: Breakage) -> Check:
+    """A check that the platform can do this to the leader's machine."""
+    return lambda cluster: cluster.platform.breaking().cannot(breakage, cluster.leader)
+
+
+def error_of(attempt: Callable[[], object]) -> str | None:
+    """For a check that has to try something: the message of its error, if it raises one."""
+    try:
+        attempt()
+    except PgsteadError as error:
+        return error.message
+    return None
+
+
+def no_host(cluster: DrilledCluster) -> str | None:
+    """Why the leader's host cannot be broken as a whole; None if it can."""
+    return None if cluster.host else cluster.no_host
 
 
 def no_standby(cluster: DrilledCluster) -> str | None:
