@@ -84,3 +84,10 @@ class Interrupted(PgsteadError):
     """The user stopped the work; what was done is recorded and a rerun resumes."""
 
     exit_code = 130
+
+
+def as_pgstead_error(error: Exception) -> PgsteadError:
+    """The error as users may see it: one of another class is a bug, and says so."""
+    if isinstance(error, PgsteadError):
+        return error
+    return PgsteadError(f"internal error: {type(error).__name__}: {error}")

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from collections.abc import Callable, Collection, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from concurrent.futures import wait as wait_for
-from functools import partial
 from typing import TypeVar
 
 from pgstead.deadline import inheriting
@@ -24,19 +23,16 @@ def first_answer(function: Callable[[V], K | None], values: Mapping[str, V]) -> 
     those that hang are not waited for.
     """
     pool, ask = ThreadPoolExecutor(max(1, len(values))), inheriting(function)
+    given = list(values.values())
     try:
-        return _first_answer([partial(pool.submit, ask, value) for value in values.values()])
+        asked = {pool.submit(ask, value) for value in given[:1]}
+        wait_for(asked, timeout=HESITATION)
+        if not any(future.done() and future.result() is not None for future in asked):
+            asked |= {pool.submit(ask, value) for value in given[1:]}
+        answers = (future.result() for future in as_completed(asked))
+        return next((answer for answer in answers if answer is not None), None)
     finally:
         pool.shutdown(wait=False)
-
-
-def _first_answer(asking: Sequence[Callable[[], Future[K | None]]]) -> K | None:
-    asked = {ask() for ask in asking[:1]}
-    wait_for(asked, timeout=HESITATION)
-    if not any(future.done() and future.result() is not None for future in asked):
-        asked |= {ask() for ask in asking[1:]}
-    answers = (future.result() for future in as_completed(asked))
-    return next((answer for answer in answers if answer is not None), None)
 
 
 def together(function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K]:

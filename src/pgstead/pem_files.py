@@ -20,12 +20,10 @@ def pem_file(text: str) -> Iterator[str]:
     leads to a file in a private folder, which a kill leaves behind: give keys to `load_key_pair`.
     """
     if sys.platform == "linux" and _has_memory_files():
-        descriptor = os.memfd_create("pem")
-        try:
-            _write(descriptor, text.encode())
-            yield f"/proc/self/fd/{descriptor}"
-        finally:
-            os.close(descriptor)
+        with os.fdopen(os.memfd_create("pem"), "wb") as file:
+            file.write(text.encode())
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
         return
     with tempfile.TemporaryDirectory(prefix="pgstead-") as folder:
         path = Path(folder, "pem")
@@ -63,8 +61,3 @@ def _encrypted(key: str, password: bytes) -> str:
     encryption = serialization.BestAvailableEncryption(password)
     pem, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
     return loaded.private_bytes(pem, form, encryption).decode()
-
-
-def _write(descriptor: int, data: bytes) -> None:
-    while data:
-        data = data[os.write(descriptor, data) :]

@@ -19,4 +19,4 @@ def send_test(file: StackFile = DEFAULT_FILE) -> None:
     with telling(), open_session(file) as session:
         outcome = tested(session)
     for sentence in outcome:
-        out().print(sentence, markup=False, soft_wrap=True)
+        out().print(sentence, soft_wrap=True)

@@ -182,12 +182,13 @@ def as_called(*words: str | Path) -> str:
     return shlex.join([*program, *map(str, words)])
 
 
-def at_most(words: list[str], expected: str) -> list[str | None]:
-    """The words by position, None where one was left out.
+def file_and_words(given: list[str] | None, expected: str) -> tuple[Path, list[str | None]]:
+    """The stack file, and the other words by position: None where one was left out.
 
     `expected` is a usage text, e.g. `MACHINE [SERVICE]`. Raises `SpecError` when there are
     more words than it has, or a word that is no option is missing.
     """
+    file, words = split_file(given)
     names = expected.split()
     needed = sum(not name.startswith("[") for name in names)
     if not needed <= len(words) <= len(names):
@@ -195,7 +196,7 @@ def at_most(words: list[str], expected: str) -> list[str | None]:
             f"expected [FILE] {expected}, but got: {' '.join(words) or 'nothing'}",
             hint="run the command with --help",
         )
-    return [*words, *[None] * (len(names) - len(words))]
+    return file, [*words, *[None] * (len(names) - len(words))]
 
 
 def moment_of(text: str) -> float:

@@ -19,10 +19,9 @@ from pgstead.cli.arguments import (
     Repository,
     StackFile,
     Yes,
-    at_most,
+    file_and_words,
     find_file,
     moment_of,
-    split_file,
 )
 from pgstead.cli.etcd import show_snapshots
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling, warn
@@ -127,7 +126,7 @@ def backups(
     _tell(found, form)
     if form is Format.TEXT and has_earlier(file):
         words = f"There are earlier backups too: `pgstead backups {file} --all` lists them."
-        out().print(words, markup=False, soft_wrap=True)
+        out().print(words, soft_wrap=True)
     return 1 if any(one.error for one in found) else 0
 
 
@@ -139,7 +138,7 @@ def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
         return
     for one in found:
         if one.error:
-            out().print(one.error, style="red", markup=False)
+            out().print(one.error, style="red")
         elif isinstance(one, Backups):
             _show(one, out())
         else:
@@ -173,13 +172,13 @@ def _show(found: Backups, console: Console) -> None:
         style = "yellow" if found.holes or found.hole or found.behind else None
         console.print(f"  {restorable(found)}", style=style)
     for words in warnings(found).values():
-        console.print(f"  {words}", style="red", markup=False)
+        console.print(f"  {words}", style="red")
     if found.waiting > 1:
         console.print(f"  {found.waiting} WAL segments are not archived yet", style="yellow")
     if found.follows:
         return
     if found.failed:
-        console.print(f"  the last backup failed: {found.failed}", style="red", markup=False)
+        console.print(f"  the last backup failed: {found.failed}", style="red")
     _show_verified(found, console)
 
 
@@ -189,10 +188,9 @@ def _show_verified(found: Backups, console: Console) -> None:
     if found.verified:
         said = "; ".join(line for line in found.verified.said.splitlines() if line.strip())
         how = "restored and checked" if found.verified.ok else "COULD NOT BE RESTORED"
-        console.print(f"  {how} on {shown(found.verified.at)}: {said}", markup=False)
+        console.print(f"  {how} on {shown(found.verified.at)}: {said}")
     if skipped := found.not_checked:
-        words = f"  not checked on {shown(skipped.at)}: {skipped.said}"
-        console.print(words, style="yellow", markup=False)
+        console.print(f"  not checked on {shown(skipped.at)}: {skipped.said}", style="yellow")
     elif not found.verified:
         console.print("  no backup has been verified yet", style="yellow")
 
@@ -312,7 +310,7 @@ def _show_plan(planned: Restoring, *, keeps: bool) -> None:
         *(f"            {one}" for one in _not_restored(planned)),
         f"  old data  {'kept beside the new data' if keeps else 'deleted'}",
     ):
-        err().print(line, markup=False, soft_wrap=True)
+        err().print(line, soft_wrap=True)
 
 
 def _not_restored(planned: Restoring) -> list[str]:
@@ -345,8 +343,8 @@ def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
         raise SpecError(why, hint="--to TIME, --to-point NAME or --latest")
 
     def look(planned: Restoring, uri: str) -> bool:
-        err().print(f"{planned.target} at {planned.goal} can be read here:", markup=False)
-        out().print(f"psql '{uri}'", markup=False, soft_wrap=True)
+        err().print(f"{planned.target} at {planned.goal} can be read here:")
+        out().print(f"psql '{uri}'", soft_wrap=True)
         sys.stdout.flush()
         if sys.stdin.isatty():
             _show_plan(planned, keeps=not wanted.overwrite)
@@ -370,11 +368,10 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
             f"Make a new stack, {new}, with the data of {planned.target} at {planned.goal}:"
             f" {format_size(planned.size)} from the backup of {shown(planned.backup_end)}, then"
             f" WAL of timeline {planned.timeline_number}. That takes about {_span(planned.seconds)}"
-            " once its machines are there.",
-            markup=False,
+            " once its machines are there."
         )
         for one in _not_restored(replace(planned, slots=())):
-            err().print(f"Not copied: {one}", markup=False)
+            err().print(f"Not copied: {one}")
         return confirm(f"{planned.target} is not changed. Continue?", yes=yes)
 
     done = restore_elsewhere.copy(file, wanted, name, accept, _talk())
@@ -382,8 +379,7 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
         new = file.with_name(f"{name}.yaml")
         err().print(
             f"Connect with `pgstead psql {new}`. Subscriptions and scheduled jobs are switched off"
-            f" there.\nOnce you no longer need it: `pgstead destroy {new} --delete-data`",
-            markup=False,
+            f" there.\nOnce you no longer need it: `pgstead destroy {new} --delete-data`"
         )
     return done
 
@@ -395,8 +391,7 @@ def _accept_lost(stored: Mapping[str, Any], *, yes: bool) -> bool:
         return confirm(f"Create the machines of {stored['stack']}, and restore?", yes=yes)
     err().print(
         f"The state of {stored['stack']} as of {since} has {counted(len(machines), 'machine')}."
-        " Each is recreated with its keys and passwords, and gets its data from the backups.",
-        markup=False,
+        " Each is recreated with its keys and passwords, and gets its data from the backups."
     )
     return confirm("Continue?", yes=yes)
 
@@ -420,8 +415,7 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
         out().print("Nothing was changed.")
     for one in done:
         but = f", but without database {', '.join(one.invalid)}" if one.invalid else ""
-        words = f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s{but}"
-        out().print(words, markup=False)
+        out().print(f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s{but}")
         if one.kept:
             out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
 
@@ -442,7 +436,6 @@ def restore_point(
     """Create a named restore point, for `restore --to-point`."""
     from pgstead.operations.backups.take import restore_point as run  # noqa: PLC0415 - start-up time
 
-    file, rest = split_file(words)
-    (name,) = at_most(rest, "NAME")
+    file, (name,) = file_and_words(words, "NAME")
     target, _ = run(file, name or "", server)
-    out().print(f"{target}: restore point {name}", markup=False)
+    out().print(f"{target}: restore point {name}")

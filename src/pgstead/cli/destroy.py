@@ -66,7 +66,7 @@ def destroy(
         print_json(asdict(done))
         return
     for line in (*_outcome(done), *_way_back(done, file)):
-        out().print(line, markup=False, soft_wrap=True)
+        out().print(line, soft_wrap=True)
 
 
 def _show_removal(plan: Plan, doomed: Deletion, console: Console) -> None:

@@ -59,13 +59,13 @@ def doctor(
         file = find_file()
     console = err() if form is Format.JSON else out()
     wanted = purpose.value if purpose else None
-    findings = run(wanted, file, fix=fix, say=lambda line: console.print(line, markup=False))
+    findings = run(wanted, file, fix=fix, say=console.print)
     if form is Format.JSON:
         print_json([asdict(one) for one in findings])
     else:
         _show(findings, console)
     if file is not None:
-        console.print(f"Checked what {file} needs.", markup=False)
+        console.print(f"Checked what {file} needs.")
     elif purpose is None:
         console.print("There is no stack file here, so only this computer was checked.")
     return 0 if all(finding.ok for finding in findings) else 1

@@ -49,11 +49,6 @@ class Progress:
         line = Text.assemble((f"{self.round}: ", "dim"), (_in_a_line(verdict), style))
         self.console.print(line)
 
-    def end(self) -> None:
-        """Remove the spinner."""
-        if self.status:
-            self.status.stop()
-
 
 @contextmanager
 def progress(console: Console) -> Iterator[Progress]:
@@ -62,7 +57,8 @@ def progress(console: Console) -> Iterator[Progress]:
     try:
         yield shown
     finally:
-        shown.end()
+        if shown.status:
+            shown.status.stop()
 
 
 def _in_a_line(verdict: Verdict) -> str:

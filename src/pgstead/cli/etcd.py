@@ -44,7 +44,7 @@ def defrag(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     for cluster in done:
         for one in cluster.members:
             line = f"{one.machine}: {format_size(one.before)} -> {format_size(one.after)}"
-            out().print(f"{line}, {format_size(one.used)} in use", markup=False)
+            out().print(f"{line}, {format_size(one.used)} in use")
 
 
 def _json(done: Defragmented) -> dict[str, Any]:
@@ -79,8 +79,7 @@ def recover(
         err().print(
             f"etcd cluster {planned.cluster} has lost {', '.join(planned.lost)}. It goes on with"
             f" {planned.survivor} alone, which may lack its latest keys.{aside} The lost members"
-            " must never start again with their former data.",
-            markup=False,
+            " must never start again with their former data."
         )
         return confirm("Continue?", yes=yes)
 
@@ -93,8 +92,7 @@ def recover(
     else:
         out().print(
             f"{done.survivor} serves alone. If PostgreSQL has no leader, run `pgstead failover"
-            f" {file}`. Then `pgstead up {file}` adds the other members.",
-            markup=False,
+            f" {file}`. Then `pgstead up {file}` adds the other members."
         )
 
 
@@ -137,8 +135,7 @@ def restore(
         console.print(
             f"Restore etcd cluster {planned.target} to its snapshot of {shown(planned.taken)},"
             f" revision {planned.revision}: what came later is lost{number}, and etcd is"
-            " unavailable for some seconds.",
-            markup=False,
+            " unavailable for some seconds."
         )
         if not planned.raises:
             console.print(WATCHERS, style="yellow")
@@ -157,13 +154,13 @@ def restore(
     elif done is None:
         out().print("Nothing was changed.")
     else:
-        words = f"{done.target} is back at {shown(done.taken)}, after {done.seconds:.1f} s"
-        out().print(words, markup=False)
+        out().print(f"{done.target} is back at {shown(done.taken)}, after {done.seconds:.1f} s")
         if not done.raised:
             out().print(WATCHERS, style="yellow")
         for machine, place in done.places.items():
-            words = f"Old data kept on {machine}: {place}; delete it when you no longer need it"
-            out().print(words, markup=False)
+            out().print(
+                f"Old data kept on {machine}: {place}; delete it when you no longer need it"
+            )
 
 
 WATCHERS = (
@@ -192,4 +189,4 @@ def show_snapshots(found: Snapshots, console: Console) -> None:
     else:
         console.print("  no snapshot yet")
     if found.failed:
-        console.print(f"  the last snapshot failed: {found.failed}", style="red", markup=False)
+        console.print(f"  the last snapshot failed: {found.failed}", style="red")

@@ -46,7 +46,7 @@ def failover(
         shown.append(plan)
         console = err() if form is Format.JSON else out()
         for line in _lines(plan):
-            console.print(line, markup=False, highlight=False)
+            console.print(line)
 
     def accept(plan: FailoverPlan) -> bool:
         return confirm(f"Promote {plan.candidate}?", yes=yes)
@@ -65,7 +65,7 @@ def failover(
     else:
         out().print(f"{done.plan.candidate} is the new leader, after {done.seconds:.1f} s")
         if sum(position.lsn is not None for position in done.plan.positions) == 1:
-            out().print(_ALONE.format(file=file), markup=False)
+            out().print(_ALONE.format(file=file))
 
 
 def _document(plan: FailoverPlan, seconds: float | None) -> dict[str, object]:

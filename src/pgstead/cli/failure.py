@@ -12,7 +12,7 @@ from typing import Any
 import typer
 
 from pgstead.cli.signals import INTERRUPTED
-from pgstead.errors import Interrupted, PgsteadError
+from pgstead.errors import Interrupted, PgsteadError, as_pgstead_error
 from pgstead.redaction import redact
 
 BAD = 2
@@ -63,9 +63,8 @@ def _unexpected(error: Exception) -> int:
     if isinstance(error, OSError):
         message = f"{error.strerror or error}: {error.filename or ''}".rstrip(": ")
         return _tell(error, message, None, 1)
-    message = f"internal error: {type(error).__name__}: {error}"
     hint = "this is a bug in pgstead; run `pgstead --debug ...` and report the log file"
-    return _tell(error, message, hint, 1)
+    return _tell(error, as_pgstead_error(error).message, hint, 1)
 
 
 def _tell(error: BaseException | None, message: str, hint: str | None, code: int) -> int:

@@ -52,7 +52,7 @@ def build(
     console, began = err(), time.monotonic()
 
     def say(step: str) -> None:
-        console.print(f"{time.monotonic() - began:5.0f} s  {step}", markup=False)
+        console.print(f"{time.monotonic() - began:5.0f} s  {step}")
 
     built = build_image(
         target,
@@ -66,6 +66,5 @@ def build(
     size_text = format_size(built.image.stat().st_size)
     out().print(
         f"{built.image}: {size_text}, {len(built.contents.packages)} packages, listed in"
-        f" {built.packages}",
-        markup=False,
+        f" {built.packages}"
     )

@@ -97,7 +97,7 @@ def import_(
 
     def accept(checked: Checked) -> bool:
         for line in _told(checked):
-            err().print(line, markup=False)
+            err().print(line)
         return confirm("Begin the import?", yes=yes)
 
     refuse_url(file)
@@ -108,7 +108,7 @@ def import_(
         if form is Format.JSON:
             print_json(asdict(checked))
         else:
-            out().print("\n".join(_told(checked)), markup=False)
+            out().print("\n".join(_told(checked)))
         return 1 if checked.problems else 0
     with telling():
         if cut_over or back or finish:
@@ -130,9 +130,9 @@ def _show(done: Imported | None, form: Format) -> None:
         out().print("Nothing was changed.")
     else:
         outage = "" if done.seconds is None else f"; write outage: {done.seconds:.1f} s"
-        out().print(_ENDS[done.stage].format(", ".join(done.databases), outage), markup=False)
+        out().print(_ENDS[done.stage].format(", ".join(done.databases), outage))
         for note in done.notes:
-            out().print(f"  {note}", markup=False)
+            out().print(f"  {note}")
 
 
 def _told(checked: Checked) -> Iterator[str]:

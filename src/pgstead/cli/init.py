@@ -41,6 +41,6 @@ def init(
 
     run(file, platform.value, overwrite=force)
     named = () if file == DEFAULT_FILE else (file,)
-    out().print(f"Wrote {file}. Next:", markup=False)
-    out().print(f"  {as_called('doctor', *named)}", markup=False)
-    out().print(f"  {as_called('up', *named)}", markup=False)
+    out().print(f"Wrote {file}. Next:")
+    out().print(f"  {as_called('doctor', *named)}")
+    out().print(f"  {as_called('up', *named)}")

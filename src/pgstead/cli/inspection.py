@@ -101,7 +101,7 @@ def _end(
         out().print("Nothing was changed.")
     else:
         did = "Ended session" if terminate else "Cancelled the statement of session"
-        out().print(f"{did} {ended.pid} on {ended.machine}.", markup=False)
+        out().print(f"{did} {ended.pid} on {ended.machine}.")
 
 
 @commands.command()

@@ -7,11 +7,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import (
-    at_most,
-    moment_or_age,
-    split_file,
-)
+from pgstead.cli.arguments import file_and_words, moment_or_age
 from pgstead.cli.terminal import say
 
 
@@ -51,8 +47,7 @@ def logs(
     from pgstead.operations.logs import Wanted, searched  # noqa: PLC0415 - start-up time
     from pgstead.operations.logs import logs as run  # noqa: PLC0415
 
-    file, rest = split_file(words)
-    machine, service = at_most(rest, "[MACHINE] [SERVICE]")
+    file, (machine, service) = file_and_words(words, "[MACHINE] [SERVICE]")
     begin = None if since is None else moment_or_age(since)
     wanted = Wanted(lines, begin, None if grep is None else searched(grep))
     # Ctrl-C is how following ends.

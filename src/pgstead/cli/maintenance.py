@@ -15,8 +15,7 @@ from pgstead.cli.arguments import (
     WaitTransactions,
     Yes,
     as_called,
-    at_most,
-    split_file,
+    file_and_words,
 )
 from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping, telling
 from pgstead.errors import SpecError
@@ -56,8 +55,8 @@ def maintenance(
             what += f" {leads} leads: another member takes over, with a short write outage."
         return confirm(what, yes=yes)
 
-    file, rest = split_file(words)
-    host = str(at_most(rest, "HOST")[0])
+    file, (named,) = file_and_words(words, "HOST")
+    host = str(named)
     if finish and reboot:
         raise SpecError("--end and --reboot exclude each other", hint="--reboot includes --end")
     with telling():
@@ -77,7 +76,7 @@ def maintenance(
         out().print(f"{host} was rebooted: {', '.join(done.machines)} run again.")
     else:
         out().print(f"{host} can be rebooted or worked on now. When it is done, take it back:")
-        out().print(f"  {as_called('maintenance', file, host, '--end')}", markup=False)
+        out().print(f"  {as_called('maintenance', file, host, '--end')}")
 
 
 def _noticed(planned: Resting) -> Iterator[str]:

@@ -6,11 +6,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import (
-    Output,
-    at_most,
-    split_file,
-)
+from pgstead.cli.arguments import Output, file_and_words
 from pgstead.cli.terminal import Format, print_json
 
 
@@ -30,8 +26,7 @@ def output(
     """
     from pgstead.operations.output import output as run  # noqa: PLC0415 - start-up time
 
-    file, rest = split_file(words)
-    (name,) = at_most(rest, "[MODULE.OUTPUT]")
+    file, (name,) = file_and_words(words, "[MODULE.OUTPUT]")
     values = run(file, name, show_secrets=show_secrets)
     if form is Format.JSON:
         print_json(values)

@@ -6,11 +6,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import (
-    Yes,
-    at_most,
-    split_file,
-)
+from pgstead.cli.arguments import Yes, file_and_words
 from pgstead.cli.terminal import confirm, out, stopping, telling
 
 Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", hidden=True)]
@@ -23,8 +19,7 @@ def stop(words: Words = None, *, yes: Yes = False) -> None:
     def accept(names: tuple[str, ...]) -> bool:
         return confirm(f"Stop {', '.join(names)}?", yes=yes)
 
-    file, rest = split_file(words)
-    (machine,) = at_most(rest, "[MACHINE]")
+    file, (machine,) = file_and_words(words, "[MACHINE]")
     with telling():
         stopped = run(file, machine, accept=accept, tell=stopping)
     out().print(f"Stopped {', '.join(stopped)}." if stopped else "Nothing was stopped.")
@@ -34,8 +29,7 @@ def start(words: Words = None) -> None:
     """Start one machine, or the whole stack."""
     from pgstead.operations.power import start as run  # noqa: PLC0415 - start-up time
 
-    file, rest = split_file(words)
-    (machine,) = at_most(rest, "[MACHINE]")
+    file, (machine,) = file_and_words(words, "[MACHINE]")
     with telling():
         started = run(file, machine, tell=stopping)
     out().print(f"Started {', '.join(started)}.")

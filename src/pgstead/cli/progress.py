@@ -8,8 +8,9 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from rich.console import Console, Group
 from rich.live import Live
@@ -116,23 +117,37 @@ class PlainWaits:
         self._now = Now()
 
     def tick(self) -> None:
-        """Print the waits that are due for another line."""
-        _print_waits(self._console, self._now, under_way())
+        """Print the waits that are due for another line, unless an apply shows its progress."""
+        if _screen.acquire(blocking=False):
+            try:
+                _print_waits(self._console, self._now, under_way())
+            finally:
+                _screen.release()
 
 
-class PlainProgress:
-    """Prints a line when a step begins, now and then while it runs, and when its change ends."""
+class _Progress:
+    """Keeps track of the running changes, which several threads report."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
         self._lock = threading.Lock()
         self._lines: dict[str, _Line] = {}
-        self._now = Now()
 
     def change_started(self, change: Change) -> None:
-        """Remember when the change began."""
         with self._lock:
             self._lines[change.address] = _Line(change)
+
+    def stopping(self) -> None:
+        """Say that the current steps will end first."""
+        self._console.print(Text(STOPPING, style="yellow"))
+
+
+class PlainProgress(_Progress):
+    """Prints a line when a step begins, now and then while it runs, and when its change ends."""
+
+    def __init__(self, console: Console) -> None:
+        super().__init__(console)
+        self._now = Now()
 
     def step_started(self, change: Change, title: str) -> None:
         with self._lock:
@@ -143,10 +158,6 @@ class PlainProgress:
         with self._lock:
             seconds = time.monotonic() - self._lines.pop(change.address).began
             self._console.print(Text(f"{change.address}: {_ending(error)} after {seconds:.1f} s"))
-
-    def stopping(self) -> None:
-        """Say that the current steps will end first."""
-        self._console.print(Text(STOPPING))
 
     def tick(self) -> None:
         """Print the steps that take long, and what they wait for.
@@ -168,13 +179,11 @@ class PlainProgress:
             _print_waits(self._console, self._now, waits.values())
 
 
-class LiveProgress:
+class LiveProgress(_Progress):
     """Shows running changes with a spinner, below the list of those that are done."""
 
     def __init__(self, console: Console) -> None:
-        self._console = console
-        self._lock = threading.Lock()
-        self._lines: dict[str, _Line] = {}
+        super().__init__(console)
         self._spinner = Spinner("dots")
 
     def __rich__(self) -> Group:
@@ -190,12 +199,8 @@ class LiveProgress:
                 shown.append(Text(f"    {words(wait)}", style="dim"))
         if len(lines) > SHOWN:
             shown.append(Text(f"  and {len(lines) - SHOWN} more", style="dim"))
-        shown.extend(Text(f"{frame} {words(wait)}") for wait in waits.values())
+        shown.extend(Text.assemble((f"{frame} ", "cyan"), words(wait)) for wait in waits.values())
         return Group(*shown)
-
-    def change_started(self, change: Change) -> None:
-        with self._lock:
-            self._lines[change.address] = _Line(change)
 
     def step_started(self, change: Change, title: str) -> None:
         with self._lock:
@@ -217,10 +222,6 @@ class LiveProgress:
                 (f"{seconds:5.1f} s", "dim"),
             )
         )
-
-    def stopping(self) -> None:
-        """Say that the current steps will end first."""
-        self._console.print(Text(STOPPING, style="yellow"))
 
 
 def _under_way(line: _Line, frame: str) -> Text:
@@ -269,74 +270,39 @@ def progress(console: Console) -> Iterator[LiveProgress | PlainProgress]:
                 yield live
             return
         plain = PlainProgress(console)
-        with _ticking(plain.tick):
+        with _ticking(lambda _end: plain.tick()):
             yield plain
 
 
-@contextmanager
-def long_waits(console: Console) -> Iterator[None]:
+def long_waits(console: Console) -> AbstractContextManager[None]:
     """Show every long wait of a command, unless `progress` does so."""
     if console.is_terminal:
-        end = threading.Event()
-        with _aside(lambda: _show_waits(console, end), end):
-            yield
-        return
+        return _ticking(partial(_show_waits, console))
     plain = PlainWaits(console)
-
-    def tick() -> None:
-        if _screen.acquire(blocking=False):
-            try:
-                plain.tick()
-            finally:
-                _screen.release()
-
-    with _ticking(tick):
-        yield
-
-
-class _Waits:
-    """The current long waits, each with a spinner."""
-
-    def __init__(self) -> None:
-        self._spinner = Spinner("dots")
-
-    def __rich__(self) -> Group:
-        frame = str(self._spinner.render(time.monotonic()))
-        return Group(*(Text.assemble((f"{frame} ", "cyan"), words(wait)) for wait in _long()))
+    return _ticking(lambda _end: plain.tick())
 
 
 def _show_waits(console: Console, end: threading.Event) -> None:
     """Show long waits while there are any; in between, questions can use the terminal."""
-    while not end.wait(TICK):
-        if _wanted.is_set() or not _long() or not _screen.acquire(blocking=False):
-            continue
-        try:
-            with Live(_Waits(), console=console, refresh_per_second=10, transient=True):
-                while _long() and not _wanted.is_set() and not end.wait(TICK):
-                    pass
-        finally:
-            _screen.release()
+    if _wanted.is_set() or not _long() or not _screen.acquire(blocking=False):
+        return
+    try:
+        with Live(LiveProgress(console), console=console, refresh_per_second=10, transient=True):
+            while _long() and not _wanted.is_set() and not end.wait(TICK):
+                pass
+    finally:
+        _screen.release()
 
 
 @contextmanager
-def _ticking(tick: Callable[[], None]) -> Iterator[None]:
+def _ticking(tick: Callable[[threading.Event], None]) -> Iterator[None]:
+    """Call `tick` again and again in another thread, with an event that the context's end sets."""
     end = threading.Event()
 
     def run() -> None:
-        while not end.wait(TICK):
-            tick()
-
-    with _aside(run, end):
-        yield
-
-
-@contextmanager
-def _aside(work: Callable[[], None], end: threading.Event) -> Iterator[None]:
-    """Run `work` in another thread; leaving the context sets `end` and waits for it."""
-
-    def run() -> None:
         with suppress(OSError):  # the terminal or pipe was closed
-            work()
+            while not end.wait(TICK):
+                tick(end)
 
     thread = threading.Thread(target=run, name="telling", daemon=True)
     thread.start()

@@ -7,12 +7,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import (
-    Output,
-    Yes,
-    at_most,
-    split_file,
-)
+from pgstead.cli.arguments import Output, Yes, file_and_words
 from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping, telling
 
 
@@ -40,8 +35,7 @@ def rebuild(
         )
         return confirm(question, yes=yes)
 
-    file, rest = split_file(words)
-    (member,) = at_most(rest, "MEMBER")
+    file, (member,) = file_and_words(words, "MEMBER")
     with telling():
         done = run(
             file,

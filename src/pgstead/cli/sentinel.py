@@ -59,4 +59,4 @@ def _print(found: tuple[Event, ...], form: Format) -> None:
         print_json([asdict(one) for one in found])
         return
     for one in found:
-        out().print(f"{one.at} {one.kind:7} {one.text}", markup=False)
+        out().print(f"{one.at} {one.kind:7} {one.text}")

@@ -37,4 +37,4 @@ def list_clusters(
     if any(one.locked and one.backups for one in found.clusters):
         lines.append(f"For one with another passphrase, {inventory.ITS_PASSPHRASE}.")
     for line in lines:
-        out().print(line, markup=False, soft_wrap=True)
+        out().print(line, soft_wrap=True)

@@ -44,9 +44,9 @@ def switchover(
             f"{done.after} is the new leader, after {done.seconds:.1f} s (before: {done.before})"
         )
         if done.slower_since:
-            out().print(f"It took longer than usual: {done.slower_since}.", markup=False)
+            out().print(f"It took longer than usual: {done.slower_since}.")
         for transaction in done.ended:
-            out().print(f"Ended a long transaction: {transaction}", markup=False)
+            out().print(f"Ended a long transaction: {transaction}")
         if done.needs_reindex:
             out().print(
                 f"It sorts text differently from the indexes: run `pgstead reindex {file}`."

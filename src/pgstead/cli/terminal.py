@@ -29,23 +29,25 @@ class Format(StrEnum):
 
 def out() -> Console:
     """The console for results."""
-    from rich.console import Console  # noqa: PLC0415 - not needed for JSON
-
-    return Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else WIDE)
+    return _console(stderr=False)
 
 
 def err() -> Console:
     """The console for progress, warnings and questions."""
+    return _console(stderr=True)
+
+
+def _console(*, stderr: bool) -> Console:
+    """It prints texts as they are, without markup: they may hold users' text."""
     from rich.console import Console  # noqa: PLC0415 - not needed for JSON
 
-    return Console(
-        stderr=True, highlight=False, emoji=False, width=None if sys.stderr.isatty() else WIDE
-    )
+    width = None if (sys.stderr if stderr else sys.stdout).isatty() else WIDE
+    return Console(stderr=stderr, markup=False, highlight=False, emoji=False, width=width)
 
 
 def say(title: str) -> None:
-    """Print what is being done, on standard error, without markup: it may hold users' text."""
-    err().print(title, markup=False)
+    """Print what is being done, on standard error."""
+    err().print(title)
 
 
 def print_json(document: Any) -> None:
@@ -99,7 +101,20 @@ def _await_line() -> None:
         os.close(writing)
 
 
-def confirm(question: str, *, yes: bool, flag: str = "--yes") -> bool:
+def _answer(question: str, instruction: str) -> str:
+    """What the user types; nothing after Ctrl-D."""
+    from rich.text import Text  # noqa: PLC0415 - only needed for questions
+
+    err().print(Text.assemble((question, "bold"), f" {instruction}: "), end="")
+    try:
+        _await_line()
+        return input().strip()
+    except EOFError:
+        err().print()
+        return ""
+
+
+def confirm(question: str, *, yes: bool) -> bool:
     """Ask the user, unless `yes`.
 
     Raises `SpecError`, which names the flag to use, if standard input is not a terminal.
@@ -108,15 +123,9 @@ def confirm(question: str, *, yes: bool, flag: str = "--yes") -> bool:
         return True
     if not sys.stdin.isatty():
         raise SpecError(
-            f"cannot ask without a terminal: {question}", hint=f"add {flag} to skip the question"
+            f"cannot ask without a terminal: {question}", hint="add --yes to skip the question"
         )
-    err().print(f"[bold]{question}[/] Type 'yes' to continue: ", end="")
-    try:
-        _await_line()
-        return input().strip() == "yes"
-    except EOFError:  # Ctrl-D
-        err().print()
-        return False
+    return _answer(question, "Type 'yes' to continue") == "yes"
 
 
 def pick(problem: str, spellings: list[str]) -> int:
@@ -126,11 +135,6 @@ def pick(problem: str, spellings: list[str]) -> int:
         say(f"{problem}:")
         for number, one in zip(numbers, spellings, strict=True):
             say(f"  {number}  {one}")
-        err().print("[bold]Which do you mean?[/] Type its number: ", end="")
-        try:
-            _await_line()
-            if (answer := input().strip()) in numbers:
-                return numbers.index(answer)
-        except EOFError:  # Ctrl-D
-            err().print()
+        if (answer := _answer("Which do you mean?", "Type its number")) in numbers:
+            return numbers.index(answer)
     raise SpecError(problem, hint=f"write one of {', '.join(map(repr, spellings))}")

@@ -82,7 +82,7 @@ def upgrade(
 
     def accept(checked: Checked) -> bool:
         for line in _told(checked):
-            err().print(line, markup=False)
+            err().print(line)
         return confirm("Upgrade now?", yes=yes)
 
     with telling():
@@ -99,11 +99,11 @@ def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
         out().print("Nothing was changed." if done is None else UP_TO_DATE)
     for one in done or ():
         outage = "" if one.seconds is None else f"; write outage: {one.seconds:.1f} s"
-        out().print(f"{one.name} runs PostgreSQL {one.new}{outage}", markup=False)
+        out().print(f"{one.name} runs PostgreSQL {one.new}{outage}")
         for note in one.notes:
-            out().print(f"  {note}", markup=False)
+            out().print(f"  {note}")
         if one.way_back:
-            out().print(one.way_back, markup=False)
+            out().print(one.way_back)
 
 
 def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> None:
@@ -128,9 +128,9 @@ def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> 
             done = fallback.finish(file, accept=accept, say=say)
     _show_upgraded([done] if done else None, form)
     if done and back:
-        err().print(f"`pgstead up` needs `version: {done.new}` in {file} now.", markup=False)
+        err().print(f"`pgstead up` needs `version: {done.new}` in {file} now.")
     elif done:
-        err().print(f"You can remove `upgrade` from {file} now.", markup=False)
+        err().print(f"You can remove `upgrade` from {file} now.")
 
 
 def _check_upgrade(file: Path, form: Format) -> int:
@@ -144,7 +144,7 @@ def _check_upgrade(file: Path, form: Format) -> int:
     else:
         lines = [line for one in found for line in _told(one)]
         for line in lines or [UP_TO_DATE]:
-            out().print(line, markup=False)
+            out().print(line)
     return 1 if any(one.problems for one in found) else 0
 
 
@@ -167,7 +167,7 @@ def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
 
     def accept(older: tuple[str, ...]) -> bool:
         for sentence in older:
-            err().print(sentence, markup=False)
+            err().print(sentence)
         show_impacts(impacts, err())
         return confirm("Upgrade these, one server at a time?", yes=yes)
 
@@ -186,4 +186,4 @@ def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
     elif not done.left:
         out().print("All servers run the newest available versions.")
     for sentence in done.left:
-        out().print(sentence, markup=False)
+        out().print(sentence)

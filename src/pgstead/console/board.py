@@ -20,7 +20,7 @@ from pgstead.console.probe import Probe
 from pgstead.console.record import Record, leader
 from pgstead.drivers import Driver, connection_string
 from pgstead.engine.state.lock import Holder
-from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
+from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, as_pgstead_error
 from pgstead.membership import PatroniMember
 from pgstead.operations import agents, drill_reports, plan
 from pgstead.operations.connect.endpoints import reachable
@@ -166,10 +166,8 @@ class Board:
                 made = plan.make(session)
                 saved = None if made.refused else plan.saved(session, made)
                 return Planned(made, saved, warnings=session.warnings)
-        except PgsteadError as error:
-            return Planned(error=error)
         except Exception as error:  # noqa: BLE001 - the page goes on without
-            return Planned(error=PgsteadError(f"internal error: {type(error).__name__}: {error}"))
+            return Planned(error=as_pgstead_error(error))
 
     def _look_at_backups(self) -> Archive | None:
         try:
@@ -183,10 +181,8 @@ class Board:
                     for backups in catalog.in_each_repository(session, target, thorough=False)
                 )
                 return Archive(found)
-        except PgsteadError as error:
-            return Archive(error=error)
         except Exception as error:  # noqa: BLE001 - as above
-            return Archive(error=PgsteadError(f"internal error: {type(error).__name__}: {error}"))
+            return Archive(error=as_pgstead_error(error))
 
     def _connection_strings(self) -> tuple[tuple[str, str], ...] | None:
         try:

@@ -14,7 +14,7 @@ from pgstead.clusters.inspection.activity import Activity
 from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.console.curves import PAUSE, Figure
-from pgstead.errors import PgsteadError
+from pgstead.errors import PgsteadError, as_pgstead_error
 from pgstead.operations import inspection
 from pgstead.operations.session import Session
 from pgstead.operations.status.poller import Slowly
@@ -112,7 +112,5 @@ class Inspector:
         try:
             with self._session() as session:
                 return ask(session)
-        except PgsteadError as error:
-            return error
         except Exception as error:  # noqa: BLE001 - the page goes on without
-            return PgsteadError(f"internal error: {type(error).__name__}: {error}")
+            return as_pgstead_error(error)

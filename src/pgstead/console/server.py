@@ -29,10 +29,11 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from pgstead.certificates import read
 from pgstead.clients.http import keeping_connections
+from pgstead.connection import host_port
 from pgstead.console import view
 from pgstead.console.board import Board
 from pgstead.console.facts import Facts
-from pgstead.errors import PgsteadError, Refused, SpecError
+from pgstead.errors import PgsteadError, Refused, SpecError, as_pgstead_error
 from pgstead.redaction import redact
 
 LOOPBACK = "127.0.0.1"
@@ -140,14 +141,14 @@ def serving(console: Console, listen: Listen) -> Iterator[str]:
     console.names = console.names | names
     server = _bind(console, listen, context)
     thread = threading.Thread(target=server.serve_forever, name="console", daemon=True)
-    host = f"[{listen.address}]" if ":" in listen.address else listen.address
     with keeping_connections():
         for board in console.boards.values():
             board.start()
         thread.start()
         try:
             scheme = "https" if context else "http"
-            yield f"{scheme}://{host}:{server.server_port}/?token={console.token}"
+            place = host_port(listen.address, server.server_port)
+            yield f"{scheme}://{place}/?token={console.token}"
         finally:
             console.ended.set()
             server.shutdown()
@@ -421,7 +422,7 @@ class Handler(BaseHTTPRequestHandler):
             self.close_connection = True
         except Exception as error:  # noqa: BLE001 - no traceback ever reaches a user
             self.close_connection = True
-            words = redact(f"internal error: {type(error).__name__}: {error}")
+            words = redact(as_pgstead_error(error).message)
             self._json(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": words})
 
     def _json(self, code: HTTPStatus, document: object) -> None:

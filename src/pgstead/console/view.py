@@ -7,10 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
-from importlib import resources
 from typing import Any, Literal
 
-from jinja2 import Environment, FunctionLoader, StrictUndefined, select_autoescape
+from jinja2 import Environment, PackageLoader, StrictUndefined, select_autoescape
 
 from pgstead.agent.alerts.finding import DOWN, STACK_STOPPED
 from pgstead.agent.common.units import counted, format_size
@@ -191,7 +190,7 @@ def _known(facts: Facts) -> dict[str, Any]:
         "changes": changes(plan) if plan else (),
         "costs": costs(plan) if plan else (),
         "curves": (lag(facts.points, facts.outages, servers), latency(facts.points, facts.outages)),
-        "command": lambda kind, *words: command(facts, kind, *words),
+        "command": partial(command, facts),
     }
 
 
@@ -425,10 +424,10 @@ def costs(plan: Plan) -> tuple[str, ...]:
 # -- for the templates
 
 
-def moment(at: datetime | float, now: datetime | None = None) -> str:
+def moment(at: datetime | float) -> str:
     """A time of this machine: with the day, unless that is today."""
     here = (datetime.fromtimestamp(at, UTC) if isinstance(at, float | int) else at).astimezone()
-    today = (now or datetime.now(UTC)).astimezone().date()
+    today = datetime.now(UTC).astimezone().date()
     return f"{here:%H:%M:%S}" if here.date() == today else f"{here:%-d %b %H:%M}"
 
 
@@ -482,7 +481,8 @@ def cause(outage: Outage) -> str:
 @cache
 def _environment() -> Environment:
     made = Environment(
-        loader=FunctionLoader(_load),
+        loader=PackageLoader("pgstead.console"),
+        auto_reload=False,
         undefined=StrictUndefined,
         autoescape=select_autoescape(default=True, default_for_string=True),
         trim_blocks=True,
@@ -508,10 +508,6 @@ def _environment() -> Environment:
     }
     made.globals |= {"span": span, "now": lambda: datetime.now(UTC)}
     return made
-
-
-def _load(name: str) -> str:
-    return resources.files(__package__).joinpath("templates", name).read_text(encoding="utf-8")
 
 
 def _render(template: str, **values: Any) -> str:

@@ -20,7 +20,7 @@ from pgstead import deadline
 from pgstead.computer import seconds_since_boot
 from pgstead.engine.state.copies import Copy, read_copy
 from pgstead.engine.state.lock import Holder
-from pgstead.errors import PgsteadError, Unreachable
+from pgstead.errors import PgsteadError, Unreachable, as_pgstead_error
 from pgstead.waiting import in_background, waiting_for
 
 LEASE_SECONDS = 60
@@ -71,10 +71,8 @@ def ask(send: Send, arguments: Sequence[str], text: str = "") -> Answer | Pgstea
     """A keeper's answer, or why there is none."""
     try:
         match = _ANSWER.search(send(arguments, text))
-    except PgsteadError as error:
-        return error
     except Exception as error:  # noqa: BLE001 - it runs in a thread that others wait for
-        return PgsteadError(f"internal error: {type(error).__name__}: {error}")
+        return as_pgstead_error(error)
     if match is None:
         return PgsteadError("a machine's answer about the state cannot be read")
     epoch, token, lock_status, holder_json, copy_text = match.groups()

@@ -19,7 +19,7 @@ from typing import Generic, TypeVar
 from pgstead import deadline
 from pgstead.agent.alerts.finding import Finding
 from pgstead.engine.state.lock import Holder, holder_of
-from pgstead.errors import PgsteadError, SpecError
+from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
 from pgstead.operations.results import Status
 from pgstead.operations.session import Session, open_session, state_is_silent
 from pgstead.operations.status.report import status
@@ -228,10 +228,8 @@ class Watcher:
     def _look(self, number: int) -> Look:
         try:
             return deadline.in_time(partial(self._ask, number), partial(state_is_silent, self.file))
-        except PgsteadError as error:
-            failed = error
         except Exception as error:  # noqa: BLE001 - the next look may work
-            failed = PgsteadError(f"internal error: {type(error).__name__}: {error}")
+            failed = as_pgstead_error(error)
         self._close_session()
         return Look(number, datetime.now(UTC), error=failed)
 
