@@ -25,7 +25,12 @@ class Panel:
     stacked: bool = False
 
 
-LEADS = 'and on (instance) pg_replication_is_replica{stack="$stack"} == 0'
+STACK = '{stack="$stack"}'
+PROXIES = '{stack="$stack",proxy=~"primary|read_only"}'
+RECENT = f"{STACK}[$__rate_interval]"
+"""These follow a metric's name: its series in the chosen stack, and their range for a rate."""
+
+LEADS = f"and on (instance) pg_replication_is_replica{STACK} == 0"
 """Only numbers of the primary."""
 
 ROWS: dict[str, tuple[Panel, ...]] = {
@@ -33,26 +38,22 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel(
             "Leader",
             "none",
-            {"{{instance}}": 'patroni_primary{stack="$stack"}'},
+            {"{{instance}}": f"patroni_primary{STACK}"},
             "1 for the member that takes writes.",
         ),
         Panel(
             "Transactions",
             "ops",
             {
-                "commits": 'sum(rate(pg_stat_database_xact_commit{stack="$stack"}'
-                f"[$__rate_interval]) {LEADS})",
-                "rollbacks": 'sum(rate(pg_stat_database_xact_rollback{stack="$stack"}'
-                f"[$__rate_interval]) {LEADS})",
+                "commits": f"sum(rate(pg_stat_database_xact_commit{RECENT}) {LEADS})",
+                "rollbacks": f"sum(rate(pg_stat_database_xact_rollback{RECENT}) {LEADS})",
             },
             "On the primary, per second.",
         ),
         Panel(
             "Synchronous standbys",
             "none",
-            {
-                "{{instance}}": f'pgstead_synchronous_standbys{{stack="$stack"}} {LEADS}',
-            },
+            {"{{instance}}": f"pgstead_synchronous_standbys{STACK} {LEADS}"},
             "If the cluster is synchronous and this is 0, writes wait.",
         ),
     ),
@@ -60,21 +61,18 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel(
             "Replication lag",
             "bytes",
-            {
-                "{{application_name}}": f'pg_stat_replication_pg_wal_lsn_diff{{stack="$stack"}}'
-                f" {LEADS}"
-            },
+            {"{{application_name}}": f"pg_stat_replication_pg_wal_lsn_diff{STACK} {LEADS}"},
         ),
         Panel(
             "Replication lag, in time",
             "s",
-            {"{{instance}}": 'pg_replication_lag_seconds{stack="$stack"}'},
+            {"{{instance}}": f"pg_replication_lag_seconds{STACK}"},
             "0 while a standby has replayed all that it has received, also if it receives nothing.",
         ),
         Panel(
             "WAL kept for slots",
             "bytes",
-            {"{{slot_name}}": f'pg_replication_slots_pg_wal_lsn_diff{{stack="$stack"}} {LEADS}'},
+            {"{{slot_name}}": f"pg_replication_slots_pg_wal_lsn_diff{STACK} {LEADS}"},
             "An inactive slot eventually fills the disk.",
         ),
     ),
@@ -83,50 +81,42 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Connections",
             "none",
             {
-                "{{instance}}": 'sum by (instance) (pg_stat_database_numbackends{stack="$stack"})',
-                "limit on {{instance}}": 'pg_settings_max_connections{stack="$stack"}',
+                "{{instance}}": f"sum by (instance) (pg_stat_database_numbackends{STACK})",
+                "limit on {{instance}}": f"pg_settings_max_connections{STACK}",
             },
         ),
         Panel(
             "Sessions on the primary",
             "none",
-            {"{{state}}": f'sum by (state) (pg_stat_activity_count{{stack="$stack"}} {LEADS})'},
+            {"{{state}}": f"sum by (state) (pg_stat_activity_count{STACK} {LEADS})"},
             stacked=True,
         ),
         Panel(
             "Longest transaction",
             "s",
-            {
-                "{{instance}}": "max by (instance)"
-                ' (pg_stat_activity_max_tx_duration{stack="$stack"})'
-            },
+            {"{{instance}}": f"max by (instance) (pg_stat_activity_max_tx_duration{STACK})"},
         ),
         Panel(
             "Cache hit ratio",
             "percentunit",
             {
-                "{{instance}}": "sum by (instance)"
-                ' (rate(pg_stat_database_blks_hit{stack="$stack"}[$__rate_interval]))'
-                " / (sum by (instance)"
-                ' (rate(pg_stat_database_blks_hit{stack="$stack"}[$__rate_interval]))'
-                " + sum by (instance)"
-                ' (rate(pg_stat_database_blks_read{stack="$stack"}[$__rate_interval])))'
+                "{{instance}}": f"sum by (instance) (rate(pg_stat_database_blks_hit{RECENT}))"
+                f" / (sum by (instance) (rate(pg_stat_database_blks_hit{RECENT}))"
+                f" + sum by (instance) (rate(pg_stat_database_blks_read{RECENT})))"
             },
         ),
         Panel(
             "Size of databases",
             "bytes",
-            {"{{datname}}": 'max by (datname) (pg_database_size_bytes{stack="$stack"})'},
+            {"{{datname}}": f"max by (datname) (pg_database_size_bytes{STACK})"},
             stacked=True,
         ),
         Panel(
             "Deadlocks and temporary files",
             "ops",
             {
-                "deadlocks": 'sum(rate(pg_stat_database_deadlocks{stack="$stack"}'
-                "[$__rate_interval]))",
-                "temporary files": 'sum(rate(pg_stat_database_temp_files{stack="$stack"}'
-                "[$__rate_interval]))",
+                "deadlocks": f"sum(rate(pg_stat_database_deadlocks{RECENT}))",
+                "temporary files": f"sum(rate(pg_stat_database_temp_files{RECENT}))",
             },
         ),
     ),
@@ -134,27 +124,20 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel(
             "Sessions",
             "none",
-            {
-                "{{proxy}} of {{instance}}": "haproxy_frontend_current_sessions"
-                '{stack="$stack",proxy=~"primary|read_only"}'
-            },
+            {"{{proxy}} of {{instance}}": f"haproxy_frontend_current_sessions{PROXIES}"},
         ),
         Panel(
             "Servers that get connections",
             "none",
-            {
-                "{{proxy}} of {{instance}}": "haproxy_backend_active_servers"
-                '{stack="$stack",proxy=~"primary|read_only"}'
-            },
+            {"{{proxy}} of {{instance}}": f"haproxy_backend_active_servers{PROXIES}"},
         ),
         Panel(
             "Waiting or failed connections",
             "none",
             {
-                "{{proxy}} of {{instance}} wait": "haproxy_backend_current_queue"
-                '{stack="$stack",proxy=~"primary|read_only"}',
+                "{{proxy}} of {{instance}} wait": f"haproxy_backend_current_queue{PROXIES}",
                 "{{proxy}} of {{instance}} fail": "increase(haproxy_backend_connection_errors_total"
-                '{stack="$stack",proxy=~"primary|read_only"}[$__rate_interval])',
+                f"{PROXIES}[$__rate_interval])",
             },
         ),
     ),
@@ -162,18 +145,14 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel(
             "Leader changes",
             "none",
-            {
-                "{{instance}}": "increase(etcd_server_leader_changes_seen_total"
-                '{stack="$stack"}[$__rate_interval])'
-            },
+            {"{{instance}}": f"increase(etcd_server_leader_changes_seen_total{RECENT})"},
         ),
         Panel(
             "Disk write latency",
             "s",
             {
-                "{{instance}}": "histogram_quantile(0.99,"
-                " rate(etcd_disk_wal_fsync_duration_seconds_bucket"
-                '{stack="$stack"}[$__rate_interval]))'
+                "{{instance}}": f"histogram_quantile(0.99,"
+                f" rate(etcd_disk_wal_fsync_duration_seconds_bucket{RECENT}))"
             },
             "99th percentile. Above 0.1 s, etcd is at risk of losing its leader.",
         ),
@@ -181,8 +160,8 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Space in use",
             "percentunit",
             {
-                "{{instance}}": 'etcd_mvcc_db_total_size_in_bytes{stack="$stack"}'
-                ' / etcd_server_quota_backend_bytes{stack="$stack"}'
+                "{{instance}}": f"etcd_mvcc_db_total_size_in_bytes{STACK}"
+                f" / etcd_server_quota_backend_bytes{STACK}"
             },
         ),
     ),
@@ -191,16 +170,16 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Free space",
             "percentunit",
             {
-                "{{mountpoint}} of {{instance}}": 'pgstead_disk_free_bytes{stack="$stack"}'
-                ' / pgstead_disk_size_bytes{stack="$stack"}'
+                "{{mountpoint}} of {{instance}}": f"pgstead_disk_free_bytes{STACK}"
+                f" / pgstead_disk_size_bytes{STACK}"
             },
         ),
         Panel(
             "Time since the last restore test",
             "s",
             {
-                "age": 'time() - max(pgstead_backup_check_timestamp_seconds{stack="$stack"}'
-                ' and pgstead_backup_check_success{stack="$stack"} == 1)'
+                "age": f"time() - max(pgstead_backup_check_timestamp_seconds{STACK}"
+                f" and pgstead_backup_check_success{STACK} == 1)"
             },
             "Empty for a stack without backups.",
         ),
@@ -208,8 +187,8 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Time until the first certificate expires",
             "s",
             {
-                "{{instance}}": "min by (instance)"
-                ' (pgstead_certificate_expiry_timestamp_seconds{stack="$stack"}) - time()'
+                "{{instance}}": f"min by (instance)"
+                f" (pgstead_certificate_expiry_timestamp_seconds{STACK}) - time()"
             },
             "`pgstead up` renews certificates.",
         ),
