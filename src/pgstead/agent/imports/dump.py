@@ -93,7 +93,7 @@ class Dump:
         )
         return {"free": shutil.disk_usage(self.options["data"]).free, "started": int(started)}
 
-    def dump(self) -> dict[str, Any]:
+    def dump(self) -> None:
         """Dump the source as the snapshot sees it, and restore what precedes its first table."""
         skipped = (f"--exclude-table-data={one}" for one in self.options["skipped"].split())
         with self.take_over():
@@ -110,7 +110,6 @@ class Dump:
             if self.options["schemas"]:
                 self._set_search_path(f"pg_catalog,{self.options['schemas']}")
             self._restore_definitions(first=True)
-        return {}
 
     def _set_search_path(self, path: str) -> None:
         """pg_restore has no option for it: it runs a statement of the dump's table of contents.
@@ -125,11 +124,10 @@ class Dump:
         contents = self.folder / "toc.dat"
         contents.write_bytes(contents.read_bytes().replace(entry(""), entry(path), 1))
 
-    def define(self) -> dict[str, Any]:
+    def define(self) -> None:
         """Restore the empty tables. Their columns may call functions that need a search path."""
         with self.take_over():
             self._restore_definitions(first=False)
-        return {}
 
     def _restore_definitions(self, *, first: bool) -> None:
         entries = self._entries("pre-data")
@@ -153,18 +151,16 @@ class Dump:
         file.write_text("".join(f"{number}\n" for number, _ in entries), "ascii")
         return f"--use-list={file}"
 
-    def load(self) -> dict[str, Any]:
+    def load(self) -> None:
         """Restore the rows."""
         with self.take_over():
             self._restore("--section=data", "--jobs", JOBS)
-        return {}
 
-    def index(self) -> dict[str, Any]:
+    def index(self) -> None:
         """Restore indexes and constraints, and remove the dump."""
         with self.take_over():
             self._restore(self._choosing(self._entries("post-data")), "--jobs", JOBS)
             shutil.rmtree(self.folder)
-        return {}
 
     def _restore(self, *words: str, settings: str = "") -> None:
         # The last commit, which is pgstead's, waits for the standby. Event triggers stay quiet.
@@ -177,13 +173,12 @@ class Dump:
             f" -c session_replication_role=replica{settings}",
         )
 
-    def clean(self) -> dict[str, Any]:
+    def clean(self) -> None:
         """Remove the dump and the files beside it."""
         with self.take_over():
             shutil.rmtree(self.folder, ignore_errors=True)
             for file in self.folder.parent.glob(f"{self.folder.name}.*"):
                 file.unlink()
-        return {}
 
 
 def main(verb: str, text: str) -> None:
@@ -192,7 +187,7 @@ def main(verb: str, text: str) -> None:
     become_user("postgres")
     os.chdir("/")
     try:
-        json.dump(getattr(Dump(options), verb)(), sys.stdout)
+        json.dump(getattr(Dump(options), verb)() or {}, sys.stdout)
     finally:
         with suppress(KeyError, FileNotFoundError):
             os.unlink(options["passwords"])

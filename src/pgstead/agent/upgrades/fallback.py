@@ -26,7 +26,8 @@ from pgstead.agent.common.files import sync_folder, write_durably
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.postgres.role_code import SHADOWS, search_path
-from pgstead.agent.upgrades.major import PORT, ROOM, Failed, Upgrade, main, version_of
+from pgstead.agent.upgrades.folders import Failed, version_of
+from pgstead.agent.upgrades.major import PORT, ROOM, Upgrade, main
 
 NAME = "pgstead_way_back"
 """Of the schema and the publication in each database, and the prefix of slots and subscriptions."""
@@ -394,7 +395,7 @@ class WayBack(Upgrade):
         self.forget()
         return super().back()
 
-    def stay(self) -> dict[str, Any]:
+    def stay(self) -> None:
         """Put the old data aside for the follower; the member copies the new version's."""
         if not self.kept.exists():
             self.data.rename(self.kept)
@@ -405,7 +406,6 @@ class WayBack(Upgrade):
             # As after a crash: unlogged tables have no files on a standby, and recovery makes them.
             (self.kept / "standby.signal").unlink(missing_ok=True)
             self._write_note()
-        return {}
 
     def _write_note(self) -> None:
         """The service calls this program with these options."""
@@ -413,10 +413,10 @@ class WayBack(Upgrade):
 
     # -- while the new version serves
 
-    def tend(self) -> dict[str, Any]:
+    def tend(self) -> None:
         """One round of the service: keep the follower going, and drop slots that are of no use."""
         if not self.note.exists():
-            return {}
+            return
         if self.is_source and self._serves():
             if reason := self._why_ended():
                 self._drop_slots(reason)
@@ -425,7 +425,6 @@ class WayBack(Upgrade):
         elif self.kept.exists():
             self._start_follower()
             self._subscribe()
-        return {}
 
     def _serves(self) -> bool:
         return self._started([self.new / "pg_isready", *self._at()]).returncode == 0
@@ -515,10 +514,9 @@ class WayBack(Upgrade):
             given = ("-v", f"slot={slot}", "-v", f"source={source}")
             self._ask(SUBSCRIBE, *given, database=self.databases[slot], port=FOLLOWER)
 
-    def halt(self) -> dict[str, Any]:
+    def halt(self) -> None:
         """Stop the follower."""
         self._stop(self.old, self.kept)
-        return {}
 
     def look(self) -> dict[str, Any]:
         """The way back, and what this member knows of its condition."""
@@ -573,12 +571,11 @@ class WayBack(Upgrade):
             if (count := self._ask(MISSING, *given, database=name, port=PORT)) != "0":
                 yield f"the old version lacks {count} transactions of database {name}"
 
-    def set_sequences(self) -> dict[str, Any]:
+    def set_sequences(self) -> None:
         """Set the follower's sequences by what `prove` told."""
         self._start_follower()
         for name, sql in json.loads(self.packed.read_text("utf-8")).items():
             self._ask(f"{sql}\nCHECKPOINT", database=name, port=FOLLOWER)
-        return {}
 
     def take_over(self) -> dict[str, Any]:
         """Put the follower's data in its member's place; the new version's is kept beside it."""
@@ -597,43 +594,39 @@ class WayBack(Upgrade):
         self.forget()
         return {"system": self._control(self.old, self.data)["Database system identifier"]}
 
-    def give_way(self) -> dict[str, Any]:
+    def give_way(self) -> None:
         """Put the new version's data aside, to copy the old version's."""
         self.forget()
         if self._has_new():
             self.data.rename(self.former)
-        return {}
 
-    def make_room(self) -> dict[str, Any]:
+    def make_room(self) -> None:
         """Remove what `give_way` has put aside."""
         shutil.rmtree(self.former, ignore_errors=True)
-        return {}
 
     # -- staying with the new version
 
-    def close(self) -> dict[str, Any]:
+    def close(self) -> None:
         """Have the source keep no more WAL, and the follower stop."""
         if self.is_source:
             self._drop_slots("`pgstead upgrade --finish` has begun")
         self.ended.touch()
-        return self.halt()
+        self.halt()
 
-    def unpublish(self) -> dict[str, Any]:
+    def unpublish(self) -> None:
         """Leave the leader's databases as they were."""
         for name in self._databases():
             self._ask(UNPUBLISH, database=name)
-        return {}
 
-    def discard(self) -> dict[str, Any]:
+    def discard(self) -> None:
         """Remove the old version's data."""
         shutil.rmtree(self.kept, ignore_errors=True)
-        return self.forget()
+        self.forget()
 
-    def forget(self) -> dict[str, Any]:
+    def forget(self) -> None:
         """Remove the note, so that the service idles, and the files beside it."""
         for path in (self.note, *self.data.parent.glob(f"{self.kept.name}.*")):
             path.unlink(missing_ok=True)
-        return {}
 
 
 if __name__ == "__main__":

@@ -56,8 +56,6 @@ from pgstead.agent.upgrades.folders import (
 )
 from pgstead.agent.upgrades.links import decode, encode, extent, lack, pack, unpack
 
-__all__ = ["Failed", "Upgrade", "main", "version_of"]
-
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
 
@@ -408,10 +406,8 @@ class Upgrade:
 
         Without `marking` here, the agent would do that, which counts as the first write.
         """
-        noted, major = (
-            json.loads((self.work / "collations").read_text("utf-8")),
-            self._major(self.new),
-        )
+        noted = json.loads((self.work / "collations").read_text("utf-8"))
+        major = self._major(self.new)
         for name in self._databases(PORT):
             statements = ["SET jit = off"]
             if noted.get(name):
@@ -516,7 +512,7 @@ class Upgrade:
 
     # -- while nobody writes
 
-    def drain(self) -> dict[str, Any]:
+    def drain(self) -> None:
         """End all clients, and see that the subscribers have everything; the server must stop next.
 
         Before version 17, a stopped server does not tell that: its slots on disk are outdated.
@@ -535,7 +531,6 @@ class Upgrade:
             raise Failed(f"the subscribers could not be asked: {said}")
         for name in json.loads(said):
             raise Failed(_unread(name))
-        return {}
 
     def stop(self) -> dict[str, Any]:
         """Stop the old server cleanly; tells where its data ends.
@@ -619,7 +614,7 @@ class Upgrade:
 
         return pack(self.data, self.fresh, wanted)
 
-    def lay(self) -> dict[str, Any]:
+    def lay(self) -> None:
         """Make the leader's new data beside this standby's old, of what it packed and of links."""
         discard(self.fresh)
         new = self._major(self.new)
@@ -629,7 +624,6 @@ class Upgrade:
         self._sync(self.fresh)  # a server trusts data that was shut down cleanly
         self._mark()
         self.packed.unlink()
-        return {}
 
     def swap(self) -> dict[str, Any]:
         """Put the new data in the old one's place, if it is whole; tells whether it is there."""
@@ -658,10 +652,9 @@ class Upgrade:
         version = version_of(self.data)
         return bool(version) and version == self._major(self.new)
 
-    def stop_new(self) -> dict[str, Any]:
+    def stop_new(self) -> None:
         """A clean stop waits until the subscribers that are connected have confirmed everything."""
         self._stop(self.new, self.data)
-        return {}
 
     def written(self) -> dict[str, Any]:
         """Whether the new version has taken a transaction, as far as that is known."""
@@ -699,11 +692,10 @@ class Upgrade:
         self._confirm_writes(needed=self.options.get("strict", False))
         return {"whole": self.data.exists() and not spoiled.exists()}
 
-    def clear(self) -> dict[str, Any]:
+    def clear(self) -> None:
         """Remove the data, to be copied from another server."""
         for folder in (self.fresh, self.former, self.data):
             discard(folder)
-        return {}
 
     # -- once the new version serves
 
@@ -740,7 +732,7 @@ class Upgrade:
                 except Failed as error:
                     yield f"{table} in database {database} ({_words_of(str(error))})"
 
-    def clean(self) -> dict[str, Any]:
+    def clean(self) -> None:
         """Remove what only the upgrade needed; the old files are links to the new ones."""
         self._confirm_writes(needed=False)
         for folder in (self.fresh, self.former):
@@ -749,7 +741,6 @@ class Upgrade:
         shutil.rmtree(self.work, ignore_errors=True)
         for path in self.data.parent.glob(f"{self.work.name}.*"):
             path.unlink()
-        return {}
 
     # -- PostgreSQL's programs
 
@@ -872,7 +863,7 @@ def main(kind: type[Upgrade], verb: str, options: str) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX)
     try:
         upgrade.work.mkdir(mode=0o700, exist_ok=True)
-        answer = getattr(upgrade, verb)()
+        answer = getattr(upgrade, verb)() or {}
     except Failed as error:
         sys.stderr.write(f"{error}\n")
         return 1
