@@ -32,7 +32,7 @@ from pgstead.agent.alerts.finding import (
     stored_finding,
 )
 from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.notifier import Teller, Turn, log_line
+from pgstead.agent.alerts.notifier import Teller, Turn
 from pgstead.agent.alerts.problems import (
     NO_SERVER,
     Filling,
@@ -40,6 +40,7 @@ from pgstead.agent.alerts.problems import (
     rollback_problem,
 )
 from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
+from pgstead.agent.common.process import log_line
 from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.failover.proof import roster_from

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -36,6 +35,7 @@ from pgstead.agent.alerts.news import (
     trial_alert,
 )
 from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.process import log_line
 from pgstead.agent.common.wait import ask_all
 
 FIRST_RETRY, LONGEST_RETRY = 10.0, 600.0
@@ -128,13 +128,6 @@ def request_for_test(token: str, recipient: Recipient) -> str:
     urls = (recipient.webhook, recipient.heartbeat, *recipient.alertmanagers)
     meant = json.dumps([token, recipient.command, *urls])
     return f"{token} {hashlib.sha256(meant.encode()).hexdigest()[:16]}"
-
-
-def log_line(text: str) -> None:
-    """A line of the service's log."""
-    with suppress(OSError):
-        sys.stderr.write(f"{time.strftime('%Y-%m-%dT%H:%M:%S+00:00', time.gmtime())} {text}\n")
-        sys.stderr.flush()
 
 
 Turn = Callable[[], Optional[bool]]

@@ -230,7 +230,7 @@ def _check_pages(postgres: HandStarted) -> set[str]:
     words = [server.program("pg_checksums"), "--check", "-D", data]
     watch = Watch(server, postgres.copy.folders)
     progress = with_time_left("checking checksums", sum(map(bytes_in, postgres.copy.folders)))
-    done = watch.run(words, server.environment(), lambda: progress(watch.read))
+    done = watch.run(words, lambda: progress(watch.read))
     pattern = rf'verification failed in file "{re.escape(data)}/([\w/]*\d)(?:_[a-z]+)?[.\d]*"'
     files = set(re.findall(pattern, done.stderr))
     if done.returncode != 0 and not files:

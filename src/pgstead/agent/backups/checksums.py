@@ -39,9 +39,7 @@ def verify_checksums(server: Server, backup: TakenBackup) -> Damage:
     words = server.backrest_words(*options, f"--process-max={server.workers(alone=False)}")
     watch = Watch(server)
     done = watch.run(
-        [*words, "verify"],
-        server.environment(),
-        lambda: f"verifying the repository, {format_size(watch.read)}",
+        [*words, "verify"], lambda: f"verifying the repository, {format_size(watch.read)}"
     )
     return _damage_in(done, read_stanza(server, server.patience), backup)
 

@@ -66,7 +66,7 @@ def read_manifest(server: Server, label: str) -> Manifest:
     file = f"backup/{server.stanza()}/{folder}/backup.manifest"
     for name in (file, f"{file}.copy"):
         words = server.backrest_words("repo-get", name)
-        done = Watch(server).run(words, server.environment(), lambda: f"reading {file}")
+        done = Watch(server).run(words, lambda: f"reading {file}")
         with suppress(ValueError):
             return parse_manifest(label, done.stdout)
         reason = reason_of(done) if done.returncode else "it is not a manifest"
@@ -231,7 +231,7 @@ def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str)
     )
     watch, total = Watch(server, copy.folders), sum(manifest.sizes.values())
     progress = with_time_left(f"restoring {manifest.label}", total)
-    done = watch.run(words, copy.environment(server), lambda: progress(min(watch.written, total)))
+    done = watch.run(words, lambda: progress(min(watch.written, total)), copy.environment(server))
     if done.returncode != 0:
         check_answers(server)
         full = "No space left on device" in done.stderr

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.common.files import read_text, remove_file, sync_folder, write_durably
-from pgstead.agent.common.mounts import mount_points
+from pgstead.agent.common.mounts import mount_points, nearest_existing
 from pgstead.agent.common.units import format_size
 
 PG_WAL = "pg_wal"
@@ -78,14 +78,8 @@ def _holds_tablespace(folder: str) -> bool:
 
 def is_usable(folder: str) -> bool:
     """Whether the server's user can write in a folder, or can create it."""
-    there = _nearest(folder)
+    there = nearest_existing(folder)
     return os.path.isdir(there) and os.access(there, os.R_OK | os.W_OK | os.X_OK)
-
-
-def _nearest(path: str) -> str:
-    while not os.path.exists(path):
-        path = os.path.dirname(path)
-    return path
 
 
 def aside(folder: str, suffix: str) -> str:
@@ -147,17 +141,17 @@ def bytes_in(folder: str, prefix: str = "") -> int:
 
 def disk_of(folder: str) -> int:
     """The number of the file system where a folder is, or would be."""
-    return os.stat(_nearest(folder)).st_dev
+    return os.stat(nearest_existing(folder)).st_dev
 
 
 def disk_bytes(folder: str) -> int:
     """The size of that file system."""
-    return shutil.disk_usage(_nearest(folder)).total
+    return shutil.disk_usage(nearest_existing(folder)).total
 
 
 def free_bytes(folder: str) -> int:
     """The free space where a folder is, or would be."""
-    return shutil.disk_usage(_nearest(folder)).free
+    return shutil.disk_usage(nearest_existing(folder)).free
 
 
 def check_free_space(needs: Mapping[str, int]) -> None:
@@ -168,6 +162,6 @@ def check_free_space(needs: Mapping[str, int]) -> None:
     for folders in systems.values():
         need, free = sum(needs[one] for one in folders), free_bytes(folders[0])
         if need > free:
-            words = f"takes {format_size(need)} on the disk of {_nearest(folders[0])}"
+            words = f"takes {format_size(need)} on the disk of {nearest_existing(folders[0])}"
             words = f"the restored data {words}, and {format_size(free)} are free"
             raise Failure(words, kind="no room")

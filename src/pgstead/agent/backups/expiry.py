@@ -8,9 +8,8 @@ from dataclasses import asdict
 from pgstead.agent.backups.due import FailedBackup
 from pgstead.agent.backups.listing import read_stanza
 from pgstead.agent.backups.records import last_record, note_record
-from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.backups.server import Failure, Server, checked
 from pgstead.agent.backups.watch import Watch
-from pgstead.agent.common.process import reason_of
 
 LOCKED = 50
 """pgBackRest's exit code while a backup or an expiry runs on this machine."""
@@ -39,6 +38,5 @@ def expire_backups(server: Server) -> None:
 
 def _expire(server: Server, *options: str) -> None:
     words = server.backrest_words(*options, "expire")
-    done = Watch(server).run(words, server.environment(), lambda: "removing old backups")
-    if done.returncode != 0:
-        raise Failure(reason_of(done), kind=str(done.returncode))
+    done = Watch(server).run(words, lambda: "removing old backups")
+    checked(done, kind=str(done.returncode))

@@ -30,12 +30,11 @@ from pgstead.agent.backups.disks import (
 )
 from pgstead.agent.backups.listing import THOROUGH, backup_details, list_archive, read_stanza
 from pgstead.agent.backups.replacement import clear_data
-from pgstead.agent.backups.server import Failure, Server, run_tool
+from pgstead.agent.backups.server import Failure, Server, checked, run_tool
 from pgstead.agent.backups.timelines import TakenBackup, is_cut_off
 from pgstead.agent.backups.watch import Watch
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.pgdata import data_version
-from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.postgres.wal_positions import COPIED_AT
 
@@ -52,9 +51,7 @@ def copy_member(server: Server) -> str:
     # Which cluster it is, the data does not tell yet.
     words = [server.program("psql"), "-XqAtw", f"{leader} replication=1", "-c", "IDENTIFY_SYSTEM"]
     done = run_tool(words, {**os.environ, "PGOPTIONS": "", "PGCONNECT_TIMEOUT": "10"}, 60)
-    if done.returncode != 0:
-        raise Failure(reason_of(done))
-    system, timeline, at, *_ = done.stdout.split("|")
+    system, timeline, at, *_ = checked(done).split("|")
     write_durably(server.note("stanza"), f"{system}\n")
     server = replace(server, stanza_of=system)
     own, locations = _cleared(server), _leaders_tablespaces(server, leader)
@@ -76,9 +73,7 @@ def copy_member(server: Server) -> str:
     server.touch("copying")
     maps = (f"--tablespace-map={oid}={homes[oid]}" for oid in backed_up)
     words = server.backrest_words("--type=standby", f"--set={backup.label}", *maps, "restore")
-    done = Watch(server).run(words, server.environment(), lambda: f"restoring {backup.label}")
-    if done.returncode != 0:
-        raise Failure(reason_of(done))
+    checked(Watch(server).run(words, lambda: f"restoring {backup.label}"))
     write_durably(f"{server.data}/{COPIED_AT}", f"{timeline} {parse_lsn(at)}\n")
     if disk := _wal_folder_for_copy(server, own, details.links.get(PG_WAL)):
         wal = f"{server.data}/pg_wal"
@@ -138,9 +133,7 @@ def _copy_leader(
         words += ["-T", "=".join(one.replace("=", "\\=") for one in (location, first[oid]))]
     for folder in first.values():
         remove_path(folder)
-    done = Watch(server).run(words, {**os.environ, "PGOPTIONS": ""}, lambda: "copying the leader")
-    if done.returncode != 0:
-        raise Failure(reason_of(done))
+    checked(Watch(server).run(words, lambda: "copying the leader", {**os.environ, "PGOPTIONS": ""}))
     for key, folder in places.items():
         move_files(first[key], folder, names_in(first[key]))
         set_link(server.data, key, folder)

@@ -27,7 +27,7 @@ from typing import Any
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.copies import Copy
 from pgstead.agent.backups.disks import PG_WAL, bytes_in, names_in, remove_path
-from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.backups.server import Failure, Server, checked
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records, wal_page_size
 from pgstead.agent.backups.watch import Watch, with_time_left
 from pgstead.agent.common.files import read_text, write_durably
@@ -239,15 +239,13 @@ class HandStarted:
         environment |= {"PGUSER": self.server.role, "PGDATABASE": database}
         environment.pop("PGCONNECT_TIMEOUT")
         words = [self.server.program(words[0]), *words[1:]]
-        return self.watch.run(words, environment, lambda: doing, stdin=stdin, folder=self.copy.root)
+        return self.watch.run(words, lambda: doing, environment, stdin=stdin, folder=self.copy.root)
 
     def sql(self, text: str, database: str = "postgres") -> str:
         """What psql prints for a script. Raises `Failure`."""
         words = ["psql", *PSQL_SCRIPT, "-v", "VERBOSITY=terse"]
         done = self.client(words, "reading the restored data", database=database, stdin=text)
-        if done.returncode != 0:
-            raise Failure(reason_of(done))
-        return done.stdout
+        return checked(done)
 
     def column(self, query: str, database: str = "postgres") -> list[Any]:
         """The values of a query with one column."""
@@ -272,7 +270,7 @@ def fetch_wal(
     words = ["/bin/sh", server.script, "get", name, path]
     environment = {**copy.environment(server), "strict": "y" if server.stanza_of else "own"}
     environment["then_conf"] = server.then_conf
-    done = Watch(server).run(words, environment, progress, folder=copy.data)
+    done = Watch(server).run(words, progress, environment, folder=copy.data)
     if done.returncode not in (0, 1):
         raise Failure(f"{name} cannot be read from the WAL archive: {reason_of(done)}", kind="wal")
     return done.returncode == 0

@@ -57,10 +57,9 @@ from pgstead.agent.backups.recovery import (
     settings_for,
 )
 from pgstead.agent.backups.repository import archived_histories
-from pgstead.agent.backups.server import Failure, Server, run_tool
+from pgstead.agent.backups.server import Failure, Server, checked, run_tool
 from pgstead.agent.backups.watch import Watch
 from pgstead.agent.common.files import read_text, sync_folder, write_durably
-from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.common.wal import timeline_of
 from pgstead.agent.patroni.skipped_timelines import write_placeholders
@@ -138,14 +137,16 @@ class RestoreJournal:
     settings: dict[str, str] = field(default_factory=dict)
     remarks: list[str] = field(default_factory=list)
 
-    @classmethod
-    def of(cls, copy: Copy) -> RestoreJournal:
-        file = f"{copy.root}/restore.json"
-        return cls(**{**json.loads(read_text(file) or "{}"), "file": file})
-
     def reach(self, phase: int) -> None:
         self.phase = phase
         store_json(self.file, asdict(self))
+
+
+def _stored_restore(server: Server) -> tuple[Copy, RestoreJournal]:
+    """The copy of the last restore with its journal; new ones if there is none."""
+    copy = Copy.of(server, _RESTORING)
+    file = f"{copy.root}/restore.json"
+    return copy, RestoreJournal(**{**json.loads(read_text(file) or "{}"), "file": file})
 
 
 # -- the verbs, in the order of a restore
@@ -157,11 +158,10 @@ def restore_room(server: Server, **wanted: Any) -> dict[str, Any]:
     Answers whether the server has to stop first, and the sizes and folders that its standbys need.
     """
     request, server = RestoreRequest(**wanted), with_source(server)
-    copy = Copy.of(server, _RESTORING)
-    journal = RestoreJournal.of(copy)
+    copy, journal = _stored_restore(server)
     if journal.phase != _CONFIRMED and (journal.phase >= _KEEPING or journal.overwritten):
         return {"stop_first": True, "sizes": {}, "homes": {}}
-    journal, skipped = _new_journal(server, copy, request), list[str]()
+    journal, skipped = _new_journal(server, journal.file, request), list[str]()
     for label in request.labels:
         with skipping_damaged(label, request.labels, skipped):
             manifest = read_manifest(server, label)
@@ -176,7 +176,7 @@ def restore_copy(server: Server, **wanted: Any) -> None:
     """Restore the files of the first backup that is whole."""
     with alone(server, "restoring"):
         request, server = RestoreRequest(**wanted), with_source(server)
-        journal = RestoreJournal.of(Copy.of(server, _RESTORING))
+        _, journal = _stored_restore(server)
         if journal.leads_to != request.leads_to() or journal.phase in (_BEGUN, _CONFIRMED):
             _restore_anew(server, request)
 
@@ -185,8 +185,7 @@ def recover_copy(server: Server, **wanted: Any) -> None:
     """Replay the WAL. While the server runs, the end of the archive is still to come."""
     with alone(server, "restoring"):
         request, server = RestoreRequest(**wanted), with_source(server)
-        copy = Copy.of(server, _RESTORING)
-        journal = RestoreJournal.of(copy)
+        copy, journal = _stored_restore(server)
         if journal.phase == _RESTORED:
             grows = not request.target and journal.same_cluster and postmaster_of(server.data)
             _recover(server, copy, journal, request, promote=not grows)
@@ -197,8 +196,7 @@ def replace_data(server: Server, **wanted: Any) -> None:
     with alone(server, "restoring"):
         request, server = RestoreRequest(**wanted), with_source(server)
         _check_stopped(server)
-        copy = Copy.of(server, _RESTORING)
-        journal = RestoreJournal.of(copy)
+        copy, journal = _stored_restore(server)
         if journal.phase < _PAUSED or _is_outdated(server, copy, journal, request):
             copy, journal = _restore_anew(server, request)
         if journal.phase < _RECOVERED:
@@ -213,8 +211,7 @@ def replace_data(server: Server, **wanted: Any) -> None:
 def take_back(server: Server, *, keep: str = "") -> bool:
     """Undo a restore, and remove its copy. Whether the server has its former files."""
     with alone(server, "restoring"):
-        copy = Copy.of(server, _RESTORING)
-        journal = RestoreJournal.of(copy)
+        copy, journal = _stored_restore(server)
         if journal.overwritten:
             return False
         _unswap(server, journal, keep)
@@ -228,8 +225,7 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
     Answers where the former files are, where the tablespaces are, and what the user should know.
     """
     with alone(server, "restoring"):
-        copy = Copy.of(server, _RESTORING)
-        journal = RestoreJournal.of(copy)
+        copy, journal = _stored_restore(server)
         if journal.phase == _PLACED:
             journal.reach(_CONFIRMED)
         server.forget(*(one for one in os.listdir(server.notes) if one.startswith("source")))
@@ -268,10 +264,10 @@ def _check_stopped(server: Server) -> None:
         raise Failure(f"PostgreSQL runs in {server.data}")
 
 
-def _new_journal(server: Server, copy: Copy, request: RestoreRequest) -> RestoreJournal:
+def _new_journal(server: Server, file: str, request: RestoreRequest) -> RestoreJournal:
     system = server.control().get("Database system identifier") or read_text(server.note("stanza"))
     return RestoreJournal(
-        RestoreJournal.of(copy).file,
+        file,
         request.leads_to(),
         keep=request.keep or _DISCARDED,
         former=remember_disks(server),
@@ -335,14 +331,12 @@ def _fits_beside(
 
 
 def _restore_anew(server: Server, request: RestoreRequest) -> tuple[Copy, RestoreJournal]:
-    if RestoreJournal.of(Copy.of(server, _RESTORING)).phase == _CONFIRMED:
-        _clean_up(server)
-    copy = Copy.of(server, _RESTORING)
-    before = RestoreJournal.of(copy)
+    _clean_up(server)
+    copy, before = _stored_restore(server)
     stop_leftover(copy.data)
     if not before.overwritten:
         _unswap(server, before, request.keep)
-    journal = _new_journal(server, copy, request)
+    journal = _new_journal(server, before.file, request)
     if before.overwritten:
         journal.overwritten, journal.former = True, {**before.former, **journal.former}
         journal.limits = before.limits
@@ -466,9 +460,7 @@ def _settle_tablespaces(
 def _move_across(server: Server, source: str, target: str) -> None:
     watch = Watch(server, [target])
     for words in (["mv", "-T", source, target], ["sync", "-f", target]):
-        done = watch.run(words, server.environment(), lambda: f"moving a tablespace to {target}")
-        if done.returncode != 0:
-            raise Failure(reason_of(done))
+        checked(watch.run(words, lambda: f"moving a tablespace to {target}"))
 
 
 def _settle_settings(server: Server, copy: Copy, *, apart: bool) -> None:
@@ -520,11 +512,7 @@ def _archive_waiting(server: Server) -> None:
     for name in sorted(waiting_files(server)):
         check_takes_wal(server)
         words = ["/bin/sh", server.script, "push", f"{PG_WAL}/{name}"]
-        done = Watch(server).run(
-            words, server.environment(), lambda: "archiving the last WAL", folder=server.data
-        )
-        if done.returncode != 0:
-            raise Failure(reason_of(done))
+        checked(Watch(server).run(words, lambda: "archiving the last WAL", folder=server.data))
 
 
 # -- the server's own folders
@@ -621,8 +609,7 @@ def _archive_timeline(server: Server, copy: Copy, journal: RestoreJournal) -> No
 
 
 def _clean_up(server: Server) -> None:
-    copy = Copy.of(server, _RESTORING)
-    journal = RestoreJournal.of(copy)
+    copy, journal = _stored_restore(server)
     if journal.phase == _CONFIRMED:
         for folder, _ in _server_folders(server, journal):
             remove_path(aside(folder, _DISCARDED))

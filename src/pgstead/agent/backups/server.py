@@ -158,28 +158,15 @@ class Server:
         if done.returncode == TIMED_OUT and seconds is not None:
             self.touch("hangs")
             raise Failure(f"the repository did not answer within {seconds:g} s", kind="hangs")
-        if done.returncode != 0:
-            raise Failure(reason_of(done), kind=str(done.returncode))
-        return done.stdout
+        return checked(done, kind=str(done.returncode))
 
-    def sql(
-        self,
-        text: str,
-        *,
-        database: str = "postgres",
-        sockets: str | None = None,
-        port: int | None = None,
-        seconds: float | None = 60.0,
-    ) -> str:
-        """What psql prints for a script, unaligned. `sockets` and `port` name another server."""
+    def sql(self, text: str, *, database: str = "postgres", seconds: float = 60.0) -> str:
+        """What psql prints for a script, unaligned."""
         words = [self.program("psql"), *PSQL_SCRIPT, "-U", self.role]
         # As an argument, a database's name with `=` would be taken for a connection string.
-        where = {"PGHOST": sockets or self.sockets, "PGDATABASE": database}
-        where |= {"PGPORT": str(port)} if port else {}
+        where = {"PGHOST": self.sockets, "PGDATABASE": database}
         done = run_tool(words, {**self.environment(), **where}, seconds, text)
-        if done.returncode != 0:
-            raise Failure(reason_of(done), kind="sql")
-        return done.stdout.rstrip("\n")
+        return checked(done, kind="sql").rstrip("\n")
 
     def rows(self, query: str, **where: Any) -> list[dict[str, Any]]:
         """The rows of one query; `where` is as for `sql`."""
@@ -214,6 +201,13 @@ class Server:
             with suppress(OSError):
                 said = {"pid": os.getpid(), "progress": progress, **more}
                 write_durably(self.note(f"job-{self.job}"), json.dumps(said), sync=False)
+
+
+def checked(done: Completed, kind: str = "") -> str:
+    """What a program has printed. Raises `Failure` with its words if it has failed."""
+    if done.returncode != 0:
+        raise Failure(reason_of(done), kind=kind)
+    return done.stdout
 
 
 def run_tool(

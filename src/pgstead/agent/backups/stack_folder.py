@@ -17,10 +17,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from pgstead.agent.backups.repository import check_mounted
-from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.backups.server import Failure, Server, checked
 from pgstead.agent.backups.storage import Storage, storage_of
 from pgstead.agent.common.files import read_text
-from pgstead.agent.common.process import reason_of, run_program
+from pgstead.agent.common.process import run_program
 
 STORED_STATE = "state"
 
@@ -80,9 +80,7 @@ def _check_pgbackrest(server: Server) -> None:
     """It checks certificates and host keys in its own way. It may not be installed yet."""
     if server.kind != "folder" and shutil.which(server.pgbackrest):
         words = [server.pgbackrest, f"--config={server.conf}", "--io-timeout=10", "repo-ls"]
-        done = run_program(words, {**os.environ, "LC_ALL": "C"}, 60)
-        if done.returncode != 0:
-            raise Failure(reason_of(done))
+        checked(run_program(words, {**os.environ, "LC_ALL": "C"}, 60))
 
 
 def survey_repository(server: Server, *, top: str, stack: str) -> list[dict[str, Any]]:

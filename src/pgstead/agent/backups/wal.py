@@ -19,7 +19,7 @@ from functools import lru_cache
 from itertools import count
 from typing import NamedTuple
 
-from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.backups.server import Failure, Server, checked
 from pgstead.agent.common.process import reason_of, run_program
 from pgstead.agent.common.wal import segment_at, segment_begin, timeline_of
 
@@ -218,9 +218,7 @@ def _stand_in(server: Server, folder: str) -> None:
     source = f"{server.data}/global/pg_control"
     if not os.path.exists(source):  # a restore was interrupted
         source = f"{folder}/new/global/pg_control"
-        done = run_program([server.program("initdb"), "-N", "--no-locale", f"{folder}/new"])
-        if done.returncode != 0:
-            raise Failure(reason_of(done))
+        checked(run_program([server.program("initdb"), "-N", "--no-locale", f"{folder}/new"]))
     with open(source, "rb") as file:
         control = bytearray(file.read())
     shutil.rmtree(f"{folder}/new", ignore_errors=True)

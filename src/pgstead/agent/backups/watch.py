@@ -80,13 +80,14 @@ class Watch:
     def run(
         self,
         words: Sequence[str],
-        environment: Mapping[str, str],
         progress: Callable[[], str],
+        environment: Mapping[str, str] | None = None,
         *,
         stdin: str = "",
         folder: str = "/",
     ) -> Completed:
-        """Run a program to its end, in a folder."""
+        """Run a program to its end, in a folder; by default with the server's environment."""
+        environment = environment or self.server.environment()
         with tempfile.TemporaryFile() as given:
             given.write(os.fsencode(stdin))
             given.seek(0)

@@ -59,6 +59,11 @@ def presented_validity(
             with suppress(OSError):  # say goodbye, or servers log an error; wait for no answer
                 encrypted.settimeout(0)
                 encrypted.unwrap()
+    return validity_in(encoded)
+
+
+def validity_in(encoded: bytes) -> Validity:
+    """That of a certificate in DER. Raises `OSError` if it has none."""
     found = CERTIFICATE_TIMES.search(encoded)
     if found is None:
         raise ConnectionError("the server's certificate cannot be read")

@@ -41,3 +41,10 @@ def mount_of(path: str) -> str:
 def is_below(path: str, folder: str) -> bool:
     """Whether a path is that folder or in it, by their texts."""
     return f"{path}/".startswith(f"{folder.rstrip('/')}/")
+
+
+def nearest_existing(path: str) -> str:
+    """The path, or else the last folder above it that exists."""
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    return path

@@ -7,6 +7,7 @@ import pwd
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -107,6 +108,13 @@ def reason_of(done: Completed) -> str:
     # pgBackRest's error may be followed by many hints.
     errors = [line for line in lines[:-3] if "ERROR: " in line]
     return "; ".join((*errors[-1:], *lines[-3:])) or f"exit code {done.returncode}"
+
+
+def log_line(text: str) -> None:
+    """A line of the service's log."""
+    with suppress(OSError):
+        sys.stderr.write(f"{time.strftime('%Y-%m-%dT%H:%M:%S+00:00', time.gmtime())} {text}\n")
+        sys.stderr.flush()
 
 
 def become_user(name: str) -> None:

@@ -17,6 +17,7 @@ import time
 from pgstead.agent.common.files import read_text
 from pgstead.agent.common.process import output_or_exit, send_signal
 from pgstead.agent.common.wait import attempts
+from pgstead.agent.guests.processes import in_unit
 
 KILL_SECONDS = 10.0
 
@@ -25,20 +26,11 @@ ONLY = {"unplugged": "keepalived", "postgres-frozen": "postgres"}
 """The faults that stop one program, and not all."""
 
 
-def proc_file(pid: str, name: str) -> str:
-    """Empty if the process has ended."""
-    return read_text(f"/proc/{pid}/{name}") or ""
-
-
 def members(prefixes: list[str], program: str = "") -> list[int]:
-    """A process stays in its unit's cgroup, whatever becomes of its parents."""
-    found = []
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        group = proc_file(pid, "cgroup")
-        ours = any(f"/{one}" in group for one in prefixes)
-        if ours and (not program or proc_file(pid, "comm").strip() == program):
-            found.append(int(pid))
-    return found
+    """The processes of those units, or only those of one `program`."""
+    pids = (int(name) for name in os.listdir("/proc") if name.isdigit())
+    ours = [pid for pid in pids if any(in_unit(pid, prefix) for prefix in prefixes)]
+    return [pid for pid in ours if not program or read_text(f"/proc/{pid}/comm") == f"{program}\n"]
 
 
 def send(pids: list[int], number: int) -> None:

@@ -16,7 +16,7 @@ import sys
 from contextlib import suppress
 from dataclasses import dataclass
 
-from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.files import remove_file, write_durably
 from pgstead.agent.common.mounts import fstab_mounts, is_below, mount_points
 from pgstead.agent.common.process import output_or_exit
 from pgstead.agent.files.paths import pinned
@@ -201,8 +201,7 @@ def guard(machine: Machine) -> None:
     if missing := set(disks) - mounted():
         sys.exit(f"the disk at {min(missing)} is not mounted")
     if is_blank(machine):
-        with suppress(FileNotFoundError):
-            os.unlink(machine.done)
+        remove_file(machine.done)
     if not os.path.exists(machine.done):
         prepare(machine)
     write(machine.note, disks)

@@ -12,7 +12,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import re
 import signal
 import socket
 import ssl
@@ -21,14 +20,14 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pgstead.agent.certificates.presented import validity_in
 from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.pgdata import data_version
-from pgstead.agent.common.process import run_program
+from pgstead.agent.common.process import log_line, run_program
 from pgstead.agent.common.sql import quote_setting
 from pgstead.agent.postgres.pgoptions import pgoptions
 
@@ -242,10 +241,10 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
     try:
         done = run_program(psql, environment, SECONDS, "\n".join(script))
     except OSError as error:
-        say(f"PostgreSQL cannot be asked: {error}")
+        log_line(f"PostgreSQL cannot be asked: {error}")
         return
     if done.stderr:
-        say(done.stderr.strip().splitlines()[0])
+        log_line(done.stderr.strip().splitlines()[0])
     for line in done.stdout.splitlines():
         position, _, row = line.partition("\t")
         if row:
@@ -307,21 +306,12 @@ def of_backups(notes: Path, data: Path) -> Iterator[Sample]:
     yield Sample("pgstead_backup_wal_waiting_seconds", max(age, 0))
 
 
-VALIDITY = re.compile(rb"(?:\x17\x0d\d{12}|\x18\x0f\d{14})Z(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z")
-"""When a certificate begins and ends (RFC 5280, 4.1.2.5): years have four digits from 2050 on."""
-
-
 def of_certificate(file: Path) -> Iterator[Sample]:
     """When the first certificate of that file ends."""
     with suppress(OSError, ValueError):
         encoded = file.read_text(encoding="ascii").partition("-----BEGIN CERTIFICATE-----")[2]
-        found = VALIDITY.search(base64.b64decode(encoded.partition("-----END")[0]))
-        if found:
-            moment = found[2] or b"20" + found[1]
-            parsed = datetime.strptime(moment.decode() + "+0000", "%Y%m%d%H%M%S%z")
-            labels = {"file": file.name}
-            end = "pgstead_certificate_expiry_timestamp_seconds"
-            yield Sample(end, parsed.timestamp(), labels)
+        ends = validity_in(base64.b64decode(encoded.partition("-----END")[0])).ends
+        yield Sample("pgstead_certificate_expiry_timestamp_seconds", ends, {"file": file.name})
 
 
 def text(found: Iterable[Sample]) -> str:
@@ -371,7 +361,7 @@ class Server(ThreadingHTTPServer):
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Say in a line what went wrong with a client."""
         del request
-        say(f"{client_address[0]}: {sys.exc_info()[1]}")
+        log_line(f"{client_address[0]}: {sys.exc_info()[1]}")
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -394,13 +384,6 @@ class Handler(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the library's name
         """Do not log each request."""
-
-
-def say(words: str) -> None:
-    """A line of the service's log."""
-    stamp = time.strftime("%Y-%m-%dT%H:%M:%S+00:00", time.gmtime())
-    sys.stderr.write(f"{stamp} {words}\n")
-    sys.stderr.flush()
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -13,8 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 
-from pgstead.agent.backups.server import Failure, run_tool
-from pgstead.agent.common.process import reason_of
+from pgstead.agent.backups.server import checked, run_tool
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.on_call.cards import text_of
 from pgstead.agent.on_call.probes import ASK_SECONDS
@@ -29,11 +28,9 @@ def holders_of(virtual: str, own: str, addresses: Mapping[str, str]) -> list[str
     Another host that has the address is named by its hardware address. It needs root.
     """
     done = run_tool(["ip", "-json", "address", "show"], None, ASK_SECONDS)
-    if done.returncode != 0:
-        raise Failure(reason_of(done))
     devices = {
         ip_address(one["local"]): link["ifname"]
-        for link in json.loads(done.stdout)
+        for link in json.loads(checked(done))
         for one in link["addr_info"]
     }
     device = devices[ip_address(addresses[own])]

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from pgstead.agent.common.files import read_text
+from pgstead.agent.common.mounts import nearest_existing
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.common.wal import WAL_FILE_NAME, segment_begin
 
@@ -121,14 +122,10 @@ def _disk_traffic(folder: str, processes: Iterable[_Process]) -> int:
     """Only this shows an fsync. Without a device of its own, as with btrfs, all disks count."""
     if not any(process.state == "D" for process in processes):
         return 0
-    device = os.stat(_nearest(folder)).st_dev
+    device = os.stat(nearest_existing(folder)).st_dev
     if stat := read_text(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat"):
         return 512 * sum(map(int, stat.split()[2:7:4]))
     return 1024 * sum(_number(_proc("vmstat"), name) for name in ("pgpgin", "pgpgout"))
-
-
-def _nearest(folder: str) -> str:
-    return folder if os.path.exists(folder) else _nearest(os.path.dirname(folder))
 
 
 def _files(folder: str) -> Iterator[tuple[str, os.stat_result]]:
@@ -213,7 +210,7 @@ def measure(folder: str, *, of_others: bool = False) -> Work:
 def _print_work(marked: str, whose: str) -> None:
     """The folder comes with `/.` at its end, so that this command is not one that names it."""
     folder = marked.removesuffix("/.")
-    owner = os.lstat(_nearest(folder))
+    owner = os.lstat(nearest_existing(folder))
     if os.geteuid() == 0 and owner.st_uid != 0:
         groups = [user.pw_gid for user in pwd.getpwall() if user.pw_uid == owner.st_uid]
         os.setgroups([])
