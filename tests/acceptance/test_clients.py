@@ -243,7 +243,7 @@ def patroni_cluster_becomes_complete(stack: Stack) -> None:
     view = stack.patroni("pg-1").cluster()
     assert view.leader is not None
     assert sum(member.is_synchronous for member in view.members) == 1
-    assert stack.patroni("pg-2").alive()
+    assert stack.patroni("pg-2").answers()
     assert stack.patroni("pg-2").ready()
 
 
@@ -318,7 +318,7 @@ def parameters_roll_through_standbys_first_lowered_ones_leader_first(stack: Stac
     assert stack.wrong("patroni.lab") == {}
     for name in ("pg-1", "pg-2"):
         with stack.postgres(name) as server:
-            found = server.settings(changed)
+            found = server.configuration(changed).parameters
             assert (found["max_connections"].value, found["work_mem"].value) == ("40", "5120")
 
 

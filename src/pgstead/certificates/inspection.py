@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from functools import lru_cache
 from ipaddress import ip_address
+from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -14,6 +15,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from pgstead.certificates.keys import key_kind
 from pgstead.certificates.types import CertificateInfo, CertificateRequest
 from pgstead.errors import SpecError
+
+E = TypeVar("E", bound=x509.ExtensionType)
 
 
 def load_certificate(pem: str, what: str = "certificate") -> x509.Certificate:
@@ -31,15 +34,15 @@ def load_certificate(pem: str, what: str = "certificate") -> x509.Certificate:
 def read(pem: str, what: str = "certificate") -> CertificateInfo:
     """The contents of the first certificate in `pem`. Raises `SpecError`, which calls it `what`."""
     found = load_certificate(pem, what)
-    names, addresses = _alternative_names(found)
-    usages = _usages(found)
+    names = extension_of(found, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    usages = list(extension_of(found, x509.ExtendedKeyUsage) or ())
     return CertificateInfo(
         subject=found.subject.rfc4514_string(),
         issuer=found.issuer.rfc4514_string(),
         common_name=_of_subject(found, NameOID.COMMON_NAME),
         organization=_of_subject(found, NameOID.ORGANIZATION_NAME),
-        names=tuple(sorted(names)),
-        addresses=tuple(sorted(addresses)),
+        names=tuple(sorted(names.get_values_for_type(x509.DNSName))),
+        addresses=tuple(sorted(map(str, names.get_values_for_type(x509.IPAddress)))),
         server=ExtendedKeyUsageOID.SERVER_AUTH in usages,
         client=ExtendedKeyUsageOID.CLIENT_AUTH in usages,
         is_authority=is_authority(found),
@@ -84,28 +87,16 @@ def matches(pem: str, request: CertificateRequest) -> bool:
 
 def is_authority(certificate: x509.Certificate) -> bool:
     """Whether it may sign other certificates."""
+    constraints = extension_of(certificate, x509.BasicConstraints)
+    return constraints is not None and constraints.ca
+
+
+def extension_of(certificate: x509.Certificate, kind: type[E]) -> E | None:
+    """The value of its extension of that kind, if it has one."""
     try:
-        constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
+        return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
-        return False
-    return constraints.value.ca
-
-
-def _alternative_names(certificate: x509.Certificate) -> tuple[list[str], list[str]]:
-    try:
-        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        return [], []
-    names = found.get_values_for_type(x509.DNSName)
-    return names, [str(each) for each in found.get_values_for_type(x509.IPAddress)]
-
-
-def _usages(certificate: x509.Certificate) -> frozenset[x509.ObjectIdentifier]:
-    try:
-        found = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage)
-    except x509.ExtensionNotFound:
-        return frozenset()
-    return frozenset(found.value)
+        return None
 
 
 def _of_subject(certificate: x509.Certificate, what: x509.ObjectIdentifier) -> str | None:

@@ -18,12 +18,6 @@ PrivateKey = (
     | ed25519.Ed25519PrivateKey
     | ed448.Ed448PrivateKey
 )
-_SIGNERS = (
-    ec.EllipticCurvePrivateKey,
-    rsa.RSAPrivateKey,
-    ed25519.Ed25519PrivateKey,
-    ed448.Ed448PrivateKey,
-)
 
 
 def make_key(kind: KeyKind) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
@@ -72,7 +66,7 @@ def load_key(pem: str, what: str) -> PrivateKey:
             f"the {what} is not a private key in PEM",
             hint="it should start with a line like `-----BEGIN PRIVATE KEY-----`",
         ) from None
-    if not isinstance(key, _SIGNERS):
+    if not isinstance(key, PrivateKey):
         raise SpecError(
             f"the {what} is of a kind that cannot sign certificates",
             hint="use an RSA, EC (P-256, P-384, P-521) or Ed25519 key",

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from pgstead.certificates.inspection import is_authority, load_certificate
+from pgstead.certificates.inspection import extension_of, is_authority, load_certificate
 from pgstead.certificates.keys import (
     PrivateKey,
     derive_key,
@@ -140,14 +140,7 @@ def is_key_of(key: str, certificate: str, what: str = "key") -> bool:
 
     Raises `SpecError` if one of them cannot be read; `what` is the key's name in it.
     """
-    public = load_key(key, what).public_key()
-    return _public_bytes(public) == _public_bytes(load_certificate(certificate).public_key())
-
-
-def _public_bytes(key: CertificatePublicKeyTypes) -> bytes:
-    return key.public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
+    return load_key(key, what).public_key() == load_certificate(certificate).public_key()
 
 
 def end_of(request: CertificateRequest, authority: Authority, now: datetime) -> datetime:
@@ -266,9 +259,8 @@ def _check_period(request: CertificateRequest, signer: x509.Certificate, now: da
 
 
 def _authority_identifier(signer: x509.Certificate, by: PrivateKey) -> x509.AuthorityKeyIdentifier:
-    try:
-        subject = signer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
-    except x509.ExtensionNotFound:
+    subject = extension_of(signer, x509.SubjectKeyIdentifier)
+    if subject is None:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(by.public_key())
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(subject)
 

@@ -16,8 +16,8 @@ TOTALS = ("FRONTEND", "BACKEND")
 class Server:
     """A server behind a proxy. `status` is UP, DOWN, MAINT, "DOWN 1/2", ...; sessions are current.
 
-    `down_seconds` is how long it has been down in all, `changed_seconds` since when its
-    status has been what it is. A `weight` of 0 keeps clients from a server whose checks pass.
+    `changed_seconds` is since when its status has been what it is. A `weight` of 0 keeps clients
+    from a server whose checks pass.
     """
 
     proxy: str
@@ -25,9 +25,7 @@ class Server:
     status: str
     sessions: int
     total_sessions: int
-    check: str
     changed_seconds: int | None = None
-    down_seconds: int | None = None
     weight: int | None = None
     address: str = ""
     """Without its port. Only HAProxy's sockets tell it."""
@@ -69,9 +67,7 @@ def _server(row: Mapping[str, str | None]) -> Server:
         row.get("status") or "",
         _number(row, "scur") or 0,
         _number(row, "stot") or 0,
-        row.get("check_status") or "",
         _number(row, "lastchg"),
-        _number(row, "downtime"),
         _number(row, "weight"),
         (row.get("addr") or "").rpartition(":")[0].strip("[]"),
     )

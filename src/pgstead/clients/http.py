@@ -14,11 +14,11 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from pgstead.clients.tls import client_context, expired_or_untrusted
+from pgstead.clients.tls import client_context
 from pgstead.connection import host_port
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
@@ -91,17 +91,8 @@ class Https:
         """
         if _idle is not None and timeout in (None, self.timeout):
             return _idle.ask(self, method, path, body, headers)
-        asked = f"{method} https://{host_port(self.host, self.port)}{path}"
-        data = None if body is None else json.dumps(body)
-        sent = {"Content-Type": "application/json", **(headers or {})}
-        connection = _connection(self, timeout or self.timeout)
-        try:
-            connection.request(method, path, data, sent)
-            return _answer(connection, asked)
-        except (OSError, http.client.HTTPException) as error:
-            raise _unreachable(asked, error) from None
-        finally:
-            connection.close()
+        with closing(KeptHttps(replace(self, timeout=timeout or self.timeout))) as once:
+            return once.ask(method, path, body, headers=headers)
 
 
 @dataclass(slots=True)
@@ -133,12 +124,15 @@ class KeptHttps:
                     return self._send(asked, method, path, data, sent)
             return self._send(asked, method, path, data, sent)
         except (OSError, http.client.HTTPException) as error:
-            raise _unreachable(asked, error) from None
+            raise Unreachable(f"{asked}: no answer: {_reason(error)}") from None
 
     def _send(
         self, asked: str, method: str, path: str, data: str | None, sent: Mapping[str, str]
     ) -> Answer:
-        self._connection = self._connection or _connection(self.server, self.server.timeout)
+        server = self.server
+        self._connection = self._connection or http.client.HTTPSConnection(
+            server.host, server.port, context=client_context(server.tls), timeout=server.timeout
+        )
         try:
             self._connection.request(method, path, data, sent)
             return _answer(self._connection, asked)
@@ -173,11 +167,8 @@ class _Idle:
         """Send one request, over an idle connection to that server if there is one."""
         began = time.monotonic()
         if began - self._silent.get(server, -ASKED_AGAIN) < ASKED_AGAIN:
-            hurried = KeptHttps(replace(server, timeout=HURRIED))
-            try:
+            with closing(KeptHttps(replace(server, timeout=HURRIED))) as hurried:
                 answer = hurried.ask(method, path, body, headers=headers)
-            finally:
-                hurried.close()
             self._silent.pop(server, None)
             return answer
         opened, kept = self._take(server)
@@ -234,11 +225,6 @@ _CLOSED = (ConnectionError, ssl.SSLError, http.client.HTTPException)
 """Errors of a connection that the server has closed while it was idle."""
 
 
-def _connection(server: Https, timeout: float) -> http.client.HTTPSConnection:
-    context = client_context(server.tls)
-    return http.client.HTTPSConnection(server.host, server.port, context=context, timeout=timeout)
-
-
 def _answer(connection: http.client.HTTPSConnection, asked: str) -> Answer:
     """Read an answer, and acknowledge its first part at once.
 
@@ -251,6 +237,7 @@ def _answer(connection: http.client.HTTPSConnection, asked: str) -> Answer:
     return Answer(asked, response.status, response.read().decode(errors="replace"))
 
 
-def _unreachable(asked: str, error: BaseException) -> Unreachable:
-    why = expired_or_untrusted(error) or str(error) or type(error).__name__
-    return Unreachable(f"{asked}: no answer: {why}")
+def _reason(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not accepted: {error.verify_message}"
+    return str(error) or type(error).__name__

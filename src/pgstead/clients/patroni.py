@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
-from pgstead.clients.http import TIMEOUT, Https, Unreachable
+from pgstead.clients.http import TIMEOUT, Answer, Https, Unreachable
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
 
@@ -211,21 +212,14 @@ class PatroniClient:
         """The member's own status."""
         return NodeStatus.parse(self._json("GET", "/patroni"))
 
-    def alive(self) -> bool:
-        """Whether Patroni's own loop runs."""
-        return self._yes("/liveness")
-
     def ready(self) -> bool:
         """Whether it leads, or streams without undue lag."""
-        return self._yes("/readiness")
+        answer = self._probe("/readiness")
+        return answer is not None and answer.ok
 
     def answers(self) -> bool:
         """Whether it answers at all, whatever it says."""
-        try:
-            self._https().ask("GET", "/liveness")
-        except Unreachable:
-            return False
-        return True
+        return self._probe("/liveness") is not None
 
     def leads(self) -> bool:
         """Whether it is the primary and holds the leader lock."""
@@ -297,17 +291,13 @@ class PatroniClient:
         `/primary` and `/leader` say 200 from the moment of the lock, while PostgreSQL is still a
         standby. Only the role in their answer is the server's own.
         """
-        try:
-            answer = self._https().ask("GET", "/leader")
-        except Unreachable:
-            return ""
-        return str(answer.json().get("role", "")) if answer.ok else ""
+        answer = self._probe("/leader")
+        return str(answer.json().get("role", "")) if answer and answer.ok else ""
 
-    def _yes(self, path: str) -> bool:
-        try:
-            return self._https().ask("GET", path).ok
-        except Unreachable:
-            return False
+    def _probe(self, path: str) -> Answer | None:
+        with suppress(Unreachable):
+            return self._https().ask("GET", path)
+        return None
 
 
 def _position(said: Mapping[str, Any]) -> int:

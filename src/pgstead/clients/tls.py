@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ssl
 import threading
-from contextlib import suppress
 from functools import lru_cache
 
 from pgstead.agent.certificates.presented import unverifying_context
@@ -50,11 +49,3 @@ def unverified_context(client: TlsClient | None) -> ssl.SSLContext:
     if client is not None and client.certificate:
         load_key_pair(context, client.certificate, client.key)
     return context
-
-
-def expired_or_untrusted(error: BaseException) -> str | None:
-    """The reason, in words, if a connection failed because a certificate was not accepted."""
-    with suppress(AttributeError):
-        if isinstance(error, ssl.SSLCertVerificationError):
-            return f"its certificate is not accepted: {error.verify_message}"
-    return None

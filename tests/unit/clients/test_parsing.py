@@ -223,7 +223,7 @@ class TestPatroni:
 
         server(reply)
         client = patroni.PatroniClient("127.9.0.1", 4443, TLS)
-        assert (client.ready(), client.alive(), client.leads()) == (False, False, False)
+        assert (client.ready(), client.answers(), client.leads()) == (False, False, False)
 
 
 def test_haproxy_statistics() -> None:

@@ -48,4 +48,4 @@ def answers(login: Login) -> bool:
 
 def prepare() -> None:
     """Import psycopg ahead of the first connection, since that takes a tenth of a second."""
-    import psycopg.sql  # noqa: F401, PLC0415 - that is the work
+    import psycopg  # noqa: F401, PLC0415 - that is the work

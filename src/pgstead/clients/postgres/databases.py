@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.clients.postgres.statements import AlreadyExists, Statements
 from pgstead.errors import ClientError
 
@@ -49,23 +50,13 @@ class DatabaseStatements(Statements):
         self, name: str, owner: str, options: Mapping[str, str] | None = None
     ) -> None:
         """Create a database, unless it exists. `options` are those of its locale."""
-        import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
-
-        statement = psycopg.sql.SQL("create database {} owner {}").format(
-            psycopg.sql.Identifier(name), psycopg.sql.Identifier(owner)
-        )
+        statement = f"create database {quote_ident(name)} owner {quote_ident(owner)}"
         if options:
-            clauses = [
-                psycopg.sql.SQL("{} {}").format(
-                    psycopg.sql.Identifier(key), psycopg.sql.Literal(value)
-                )
-                for key, value in options.items()
-            ]
-            # Only the empty template may have another locale.
-            template = psycopg.sql.SQL("template template0")
-            statement = psycopg.sql.SQL(" ").join([statement, template, *clauses])
+            statement += " template template0"  # only the empty one may have another locale
+            for key, value in options.items():
+                statement += f" {quote_ident(key)} {quote_literal(value)}"
         with suppress(AlreadyExists), self.patiently(f"CREATE DATABASE {name}"):
-            self._run(statement)
+            self.run(statement)
 
     def drop_database(self, name: str) -> None:
         """Remove a database with all its data, unless somebody is connected to it."""
@@ -120,11 +111,11 @@ class DatabaseStatements(Statements):
 
     def reindex(self, schema: str, index: str, *, concurrently: bool = True) -> None:
         """Rebuild an index. An error names the key that is duplicated or in conflict."""
-        import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
+        import psycopg  # noqa: PLC0415 - heavy, and loaded by now
 
-        how = psycopg.sql.SQL("reindex index concurrently " if concurrently else "reindex index ")
+        how = "reindex index concurrently" if concurrently else "reindex index"
         try:
-            self._connection.execute(how + psycopg.sql.Identifier(schema, index))
+            self._connection.execute(f"{how} {quote_ident(schema)}.{quote_ident(index)}".encode())
         except psycopg.Error as error:
             detail = error.diag.message_detail if isinstance(error, psycopg.IntegrityError) else ""
             raise (

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, LiteralString, NamedTuple
 
+from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.clients import scram
 from pgstead.clients.postgres.statements import AlreadyExists, Statements
@@ -178,15 +179,10 @@ class RoleStatements(Statements):
 
     def set_password(self, name: str, password: str) -> None:
         """Set a role's password; only a verifier of it leaves this process."""
-        import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
-
         verifier = str(scram.make(password, os.urandom(16)))
-        statement = psycopg.sql.SQL("alter role {} password {}").format(
-            psycopg.sql.Identifier(name), psycopg.sql.Literal(verifier)
-        )
         with self.transaction():
             self.run(SILENCE_TRANSACTION)
-            self._run(statement)
+            self.run(f"alter role {quote_ident(name)} password {quote_literal(verifier)}")
 
     def grant_role(self, group: str, name: str) -> None:
         """Give a role the rights of another."""

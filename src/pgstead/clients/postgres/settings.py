@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
+from pgstead.agent.common.sql import quote_ident
 from pgstead.clients.postgres.statements import Statements
 
 AUTO_CONF = "postgresql.auto.conf"
@@ -29,17 +30,6 @@ select 'access', null, null, error, null, line_number::text, null, null, line_nu
 
 A line without a file stands for a parameter that was taken out of one and waits for a restart.
 """
-
-
-@dataclass(frozen=True, slots=True)
-class Setting:
-    """A parameter: `value` in `unit` (None: plain), `context` as in pg_settings."""
-
-    name: str
-    value: str
-    unit: str | None
-    context: str
-    pending_restart: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,15 +94,6 @@ class AccessLine:
 class SettingStatements(Statements):
     """The part of `PostgresClient` that reads and reloads the configuration."""
 
-    def settings(self, names: Collection[str]) -> dict[str, Setting]:
-        """The named parameters that the server knows."""
-        rows = self.rows(
-            "select name, setting, unit, context, pending_restart"
-            " from pg_catalog.pg_settings where name = any(%s)",
-            list(names),
-        )
-        return {row[0]: Setting(*row) for row in rows}
-
     def contexts(self) -> dict[str, str]:
         """Every parameter's context: those of `postmaster` need a restart."""
         return dict(self.rows("select name, context from pg_catalog.pg_settings"))
@@ -125,19 +106,10 @@ class SettingStatements(Statements):
         """
         return _parse_configuration(self.rows(CONFIGURATION, list(names), f"%/{AUTO_CONF}"))
 
-    def overrides(self) -> dict[str, str]:
-        """The parameters set by ALTER SYSTEM, which overrides every configuration file."""
-        return dict(
-            self.rows(
-                "select distinct on (name) name, setting from pg_catalog.pg_file_settings"
-                " where sourcefile like %s and name is not null order by name, seqno desc",
-                f"%/{AUTO_CONF}",
-            )
-        )
-
     def reset_override(self, name: str) -> None:
         """Take back an ALTER SYSTEM; `reload` brings it into effect."""
-        self._execute("alter system reset {}", name)
+        parts = name.split(".")  # an extension's parameter has two identifiers
+        self.run(f"alter system reset {'.'.join(map(quote_ident, parts))}")
 
     def pending_restarts(self) -> list[str]:
         """The parameters that were changed and wait for a restart."""

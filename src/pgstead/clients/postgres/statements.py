@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, LiteralString, Self
 
+from pgstead.agent.common.sql import quote_ident
 from pgstead.clients.postgres import logins
 from pgstead.clients.postgres.logins import CONNECT_SECONDS, Login, first_line, open_connection
 from pgstead.clients.postgres.progress import StatementProgress
@@ -153,16 +154,7 @@ class Statements:
 
     def _execute(self, statement: LiteralString, *names: str) -> None:
         """Run a statement, with identifiers for its `{}`."""
-        import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
-
-        identifiers = [
-            psycopg.sql.Identifier(*_identifier_parts(statement, name)) for name in names
-        ]
-        self._run(psycopg.sql.SQL(statement).format(*identifiers))
-
-    def _run(self, statement: psycopg.sql.Composed) -> None:
-        with self._client_errors():
-            self._connection.execute(statement)
+        self.run(statement.format(*map(quote_ident, names)))
 
     @contextmanager
     def _client_errors(self) -> Iterator[None]:
@@ -176,8 +168,3 @@ class Statements:
     def _error(self, error: psycopg.Error) -> ClientError:
         kind = AlreadyExists if error.sqlstate in DUPLICATE else ClientError
         return kind(f"{self._login}: {first_line(error)}")
-
-
-def _identifier_parts(statement: str, name: str) -> list[str]:
-    """An extension's parameter (`a.b`) has two identifiers; other names may hold any dot."""
-    return name.split(".") if statement.startswith("alter system") else [name]

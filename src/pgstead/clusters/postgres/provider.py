@@ -395,7 +395,7 @@ class PostgresProvider(ClusterProvider):
     def _reset(self, machine: str) -> None:
         target = next(t for t in self.targets.values() if machine in t.servers)
         with self._connect(target, machine, CHANGE_SECONDS) as server:
-            for name in server.overrides():
+            for name in server.configuration(()).overrides:
                 server.reset_override(name)
             before = server.loaded_at()
             server.reload()
