@@ -23,7 +23,7 @@ from pgstead.clients.postgres import Login, PostgresClient, WrongPassword, conne
 from pgstead.clusters import resources
 from pgstead.clusters.etcd.users import EtcdProvider
 from pgstead.clusters.groups import EtcdCluster, group
-from pgstead.clusters.health import health
+from pgstead.clusters.health import troubles
 from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni.config import PatroniProvider
 from pgstead.clusters.postgres.provider import PostgresProvider, find_primary, targets
@@ -239,7 +239,7 @@ def patroni_cluster_becomes_complete(stack: Stack) -> None:
         stack.create(address)
     assert stack.wrong("patroni.lab") == {}
     assert stack.wrong("postgres.lab") == {}
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
     view = stack.patroni("pg-1").cluster()
     assert view.leader is not None
     assert sum(member.is_synchronous for member in view.members) == 1
@@ -357,13 +357,13 @@ def etcd_member_joins_though_killed_after_every_step(stack: Stack) -> None:
     assert any("learner" in title for title in steps)
     assert any("promote" in title for title in steps)
     stack.record(resource.address)
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
     assert not any(member.is_learner for member in stack.etcd.members())
 
     stack.lab.end("etcd-4", 9)
     shutil.rmtree(stack.lab.path("etcd-4"))
     assert any("data folder is gone" in title for title in stack.create("machine.etcd-4"))
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
 
     stack.machines = before
     assert any(title.startswith("remove etcd-4") for title in stack.delete("etcd-4"))
@@ -373,15 +373,15 @@ def etcd_member_joins_though_killed_after_every_step(stack: Stack) -> None:
 def restarts_wait_for_health_and_move_the_leader(stack: Stack) -> None:
     leader = stack.primary
     stack.lab.end("etcd-2")
-    assert not health(stack.machines.values()).ok
-    machines = stack.machines.values()
-    wait(lambda: health(machines, without="etcd-2").ok, deadline=60, what="the others to go on")
+    assert troubles(group(stack.machines.values()))
+    groups = group(stack.machines.values())
+    wait(lambda: not troubles(groups, without="etcd-2"), deadline=60, what="the others to go on")
     stack.update("machine.etcd-2", **{"running:etcd": RESTART})
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
     titles = stack.update(f"machine.{leader}", **{"file:/etc/patroni/patroni.yml": RESTART})
     assert titles[0].startswith(f"switch over from {leader}") or titles[1].startswith("switch")
     assert stack.primary != leader
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
 
 
 def growing_and_shrinking_keeps_a_synchronous_standby(stack: Stack) -> None:
@@ -392,11 +392,11 @@ def growing_and_shrinking_keeps_a_synchronous_standby(stack: Stack) -> None:
     settings = both["pg-1"].membership.settings
     stack.machines = {**both, "pg-3": stack.platform.machine("pg-3", settings=settings)}
     stack.create("machine.pg-3")
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
     leader = stack.primary
     del stack.machines[leader]
     stack.delete(leader)
-    assert health(stack.machines.values()).ok
+    assert not troubles(group(stack.machines.values()))
     assert stack.wrong("patroni.lab") == {}
     with stack.postgres(stack.primary) as server:
         assert leader.replace("-", "_") not in {slot.name for slot in server.slots()}

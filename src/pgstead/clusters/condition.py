@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from pgstead import agent
 from pgstead.agent.alerts.finding import CRASH, START, Finding
@@ -16,7 +17,7 @@ from pgstead.agent.rebuild.conditions import removed_segment
 from pgstead.agent.services.reasons import plain_line
 from pgstead.deadline import Question, is_set
 from pgstead.errors import PgsteadError
-from pgstead.machine import Machine, path
+from pgstead.machine import Directory, Machine, path
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import Reach, as_user
 from pgstead.reach.services import services_down
@@ -112,20 +113,19 @@ class Condition:
 
 def ask(platform: Platform, machines: Iterable[Machine]) -> dict[str, Question[Condition | None]]:
     """Ask each machine that holds data, by name. The answer is None if it cannot be reached."""
-    seconds = math.inf if is_set() else SECONDS
-    holding = (machine for machine in machines if _folder(machine))
-    return {machine.name: Question(_asking(platform, machine), seconds) for machine in holding}
 
-
-def _asking(platform: Platform, machine: Machine) -> Callable[[], Condition | None]:
-    def condition() -> Condition | None:
+    def condition(machine: Machine, data: Directory) -> Condition | None:
         with suppress(PgsteadError):
             services = [one.name for one in machine.software.services if one.name in LOGGING]
-            data = next(one for one in machine.software.directories if one.data)
             return read(platform.reach(machine.name), path(data.path), services, data.owner)
         return None
 
-    return condition
+    seconds = math.inf if is_set() else SECONDS
+    return {
+        machine.name: Question(partial(condition, machine, data), seconds)
+        for machine in machines
+        if (data := next((folder for folder in machine.software.directories if folder.data), None))
+    }
 
 
 def last_words(platform: Platform, machines: Iterable[str]) -> str:
@@ -174,10 +174,6 @@ def _archives_reason(log: Sequence[LogLine], logged: Sequence[str]) -> str:
     words = f"the archive does not give {segment}: "
     reasons = (line[line.index(words) :] for line in reversed(logged) if words in line)
     return plain_line(redact(next(reasons, "")))
-
-
-def _folder(machine: Machine) -> str:
-    return next((one.path for one in machine.software.directories if one.data), "")
 
 
 def _disks(said: Iterable[str]) -> tuple[Disk, ...]:

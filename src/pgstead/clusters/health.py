@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from pgstead.clients.etcd import OUT_OF_SPACE
 from pgstead.clusters.etcd import view as etcd_view
@@ -12,30 +11,16 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.machine import Machine
 
 
-@dataclass(frozen=True, slots=True)
-class Health:
-    """Whether all is well, and if not, why."""
+def troubles(groups: Groups, *, without: str = "", space: bool = True) -> list[str]:
+    """Why these clusters are not healthy; with `space`, an etcd that accepts no writes is not.
 
-    ok: bool
-    reasons: tuple[str, ...] = ()
-
-
-def health(machines: Iterable[Machine], *, without: str = "") -> Health:
-    """The health of all clusters that these machines form; one machine may be left out.
-
-    Patroni's failsafe mode keeps a leader running without etcd only while all members of its
-    cluster answer, and the other way round. So a restart anywhere in a stack waits for the
-    health of every cluster in it.
+    One machine may be left out. Patroni's failsafe mode keeps a leader running without etcd only
+    while all members of its cluster answer, and the other way round. So a restart anywhere in a
+    stack waits for the health of every cluster in it.
     """
-    return of_groups(group(machines), without=without)
-
-
-def of_groups(groups: Groups, *, without: str = "", space: bool = True) -> Health:
-    """The health of these clusters; with `space`, an etcd that accepts no writes is unhealthy."""
     reasons = [_etcd(cluster, without, space=space) for cluster in groups.etcd.values()]
     reasons += [_patroni(scope, without) for scope in groups.patroni.values()]
-    found = tuple(reason for reason in reasons if reason)
-    return Health(not found, found)
+    return [reason for reason in reasons if reason]
 
 
 def _etcd(cluster: EtcdCluster, without: str, *, space: bool) -> str:

@@ -98,10 +98,6 @@ def _after_failover(scope: PatroniScope, lost: Collection[str]) -> tuple[Writes,
 
 def _balancers(groups: Groups, scope: PatroniScope) -> set[str]:
     """Those in front of the cluster; one that finds its servers by DNS counts for every cluster."""
-    members = {*scope.members, *(one.name for one in scope.members.values())}
-    return {
-        name
-        for name, machine in groups.machines.items()
-        if isinstance(one := machine.membership, LoadBalancer)
-        if len(groups.patroni) == 1 or not one.members or members.intersection(one.members)
-    }
+    if len(groups.patroni) > 1:
+        return set(scope.balancers)
+    return {name for name, m in groups.machines.items() if isinstance(m.membership, LoadBalancer)}

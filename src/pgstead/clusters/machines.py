@@ -13,7 +13,7 @@ from pgstead.clusters.balancer_drain import BalancerDrain, leaving_early
 from pgstead.clusters.decisions import wait_until_decided
 from pgstead.clusters.etcd import member as etcd_member
 from pgstead.clusters.groups import DataFolder, Groups, Previous, group, never
-from pgstead.clusters.health import of_groups
+from pgstead.clusters.health import troubles
 from pgstead.clusters.patroni import member as patroni_member
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.rolling_restart import Do, Next
@@ -30,7 +30,6 @@ from pgstead.modules.pooler import pgbouncer
 from pgstead.platforms.base import Digest, Platform
 from pgstead.platforms.software import actions
 
-KIND = "machine"
 PREFIX = "machine."
 
 
@@ -161,10 +160,12 @@ class MachineProvider:
     def _in_turn(self, name: str, steps: Steps, *, adopted: bool) -> Steps:
         machine = self.groups.machines.get(name)
         if machine is not None and isinstance(machine.membership, EtcdMember):
-            yield from self._all_well(machine.name, space=False)
+            if self.etcd.serves(machine.membership):
+                yield from self._all_well(machine.name, space=False)
             yield from self.etcd.around(machine.membership, steps)
         elif machine is not None and isinstance(machine.membership, PatroniMember):
-            yield from self._all_well(machine.name)
+            if self.patroni.serves(machine.membership):
+                yield from self._all_well(machine.name)
             yield from self.patroni.around(machine.membership, steps, keeps_leading=adopted)
         elif machine is not None and isinstance(machine.membership, LoadBalancer) and not adopted:
             yield from map(self._drain_of(machine).around, steps)
@@ -206,16 +207,14 @@ class MachineProvider:
     def _all_well(self, name: str, *, space: bool = True) -> Steps:
         """Wait until every other member in the stack is healthy, whatever its cluster.
 
-        A machine that does not serve is started without waiting: that interrupts nothing. With
+        Only a machine that serves needs this: the start of another interrupts nothing. With
         `space`, an etcd that is full counts as unhealthy, since no Patroni member could take over.
         etcd's own members are restarted even then: a larger quota may need that.
         """
-        if not (self.etcd.serves(name) or self.patroni.serves(name)):
-            return
 
         def decide() -> Next:
-            found = of_groups(self.groups, without=name, space=space)
-            return Next(Do.GO) if found.ok else Next(Do.WAIT, "; ".join(found.reasons))
+            reasons = troubles(self.groups, without=name, space=space)
+            return Next(Do.WAIT, "; ".join(reasons)) if reasons else Next(Do.GO)
 
         if decide().do is Do.WAIT:
             what = f"the stack's clusters before {name} is disturbed"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from functools import reduce
 
 from pgstead.agent.alerts.problems import how_to_drop
 from pgstead.clusters.etcd.membership import growth_refused
@@ -34,10 +35,21 @@ def check_renewed(groups: Groups, plan: Plan, recreate: Collection[str]) -> None
     for scope in _scopes(groups, {recorded.address for recorded in plan.renewed}):
         new = [name for name in scope.members if f"machine.{name}" in absent]
         if new:
-            raise _with_new(scope, new)
-        silent = _silent(scope) if scope.address not in recreate else []
+            raise Refused(
+                f"{scope.address} has no data on {', '.join(new)}: with an empty etcd they"
+                " could start a cluster of their own",
+                hint="take them out of the stack file, run the command, put them back, and run"
+                " `up` again",
+            )
+        answers = together(status_of, scope.members) if scope.address not in recreate else {}
+        silent = [name for name, status in answers.items() if not status or status.state != RUNNING]
         if silent:
-            raise _with_silent(scope, silent)
+            raise Refused(
+                f"{scope.address} could lose its latest transactions: etcd is empty, so the"
+                " member that starts first may become the leader, and these do not run:"
+                f" {', '.join(silent)}",
+                hint=f"to accept that: --recreate {scope.address}",
+            )
 
 
 def _scopes(groups: Groups, renewed: Collection[str]) -> Iterator[PatroniScope]:
@@ -46,28 +58,6 @@ def _scopes(groups: Groups, renewed: Collection[str]) -> Iterator[PatroniScope]:
         cluster = groups.etcd.get(scope.first.etcd_cluster or "")
         if cluster and cluster.address in renewed and len(scope.members) > 1:
             yield scope
-
-
-def _silent(scope: PatroniScope) -> list[str]:
-    answers = together(status_of, scope.members)
-    return [name for name, one in answers.items() if one is None or one.state != RUNNING]
-
-
-def _with_new(scope: PatroniScope, names: Collection[str]) -> Refused:
-    return Refused(
-        f"{scope.address} has no data on {', '.join(names)}: with an empty etcd they"
-        " could start a cluster of their own",
-        hint="take them out of the stack file, run the command, put them back, and run `up` again",
-    )
-
-
-def _with_silent(scope: PatroniScope, names: Collection[str]) -> Refused:
-    return Refused(
-        f"{scope.address} could lose its latest transactions: etcd is empty, so the"
-        " member that starts first may become the leader, and these do not run:"
-        f" {', '.join(names)}",
-        hint=f"to accept that: --recreate {scope.address}",
-    )
 
 
 def check_locales(plan: Plan) -> None:
@@ -99,16 +89,10 @@ def check_joining(groups: Groups, plan: Plan) -> None:
     for cluster in groups.etcd.values():
         joining = [name for name in cluster.members if f"machine.{name}" in new]
         if joining and len(joining) == len(cluster.members) - 1:
-            _check_growth(cluster, joining)
-
-
-def _check_growth(cluster: EtcdCluster, joining: list[str]) -> None:
-    others = cluster
-    for name in joining:
-        others = others.without(name)
-    view = look(others)
-    if view is not None and (reason := growth_refused(view)):
-        raise Refused(
-            f"{', '.join(joining)} cannot join {cluster.address}: {reason}",
-            hint="upgrade etcd to 3.5.20 or newer first, with an `up` of its own, then add members",
-        )
+            view = look(reduce(EtcdCluster.without, joining, cluster))
+            if view is not None and (reason := growth_refused(view)):
+                raise Refused(
+                    f"{', '.join(joining)} cannot join {cluster.address}: {reason}",
+                    hint="upgrade etcd to 3.5.20 or newer first, with an `up` of its own, then add"
+                    " members",
+                )

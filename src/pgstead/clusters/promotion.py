@@ -24,6 +24,7 @@ from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clients.postgres import Login, PostgresClient, connect
 from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
+from pgstead.clusters.logins import other_site_logins
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.rebuild_steps import Data
 from pgstead.clusters.patroni.slots import as_superuser
@@ -420,16 +421,14 @@ class PatroniSite:
 
     def look_across(self) -> Seen:
         """The servers of the other site, without its stack: both have the same passwords."""
-        other, role = self.scope.first.other_site, self.scope.access.superuser
-        assert other is not None  # noqa: S101 - only a paired stack has one
+        assert self.scope.first.other_site is not None  # noqa: S101 - only a paired stack has one
 
-        def server(host: str) -> Server | None:
-            login = Login(host, other.port, role.name, role.password, other.ca)
+        def server(login: Login) -> Server | None:
             with suppress(ClientError), connect(login) as client:
                 return Server(*client.rows(_SERVER)[0])
             return None
 
-        found = together(server, {host: host for host in other.hosts})
+        found = together(server, other_site_logins(self.scope.first))
         return Seen(servers={host: one for host, one in found.items() if one})
 
     def look(self, *, everyone: bool = False) -> Seen:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from pgstead.clusters.groups import was_made
 from pgstead.engine.resource import Data, Observed, Recorded, Resource, Steps
+from pgstead.machine import OnChange
 
 
 class ClusterProvider(ABC):
@@ -30,9 +31,14 @@ class ClusterProvider(ABC):
         """Whether it existed once: if it cannot be seen now, it is unknown, not absent."""
         return was_made(self.recorded.get(address))
 
-    @abstractmethod
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
-        """Steps that make it; each looks at what is there before it acts."""
+        """By default, an update of all its attributes."""
+        del recorded
+        yield from self.update(resource, dict.fromkeys(resource.attributes, OnChange.RELOAD))
+
+    @abstractmethod
+    def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
+        """Steps that correct it; each looks at what is there before it acts."""
 
     def replace(self, resource: Resource, recorded: Recorded) -> Steps:
         """There is nothing to replace, so this is `create`."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from pgstead.clients.postgres import Login
 from pgstead.clusters.groups import PatroniScope, group
+from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import NotReady
 from pgstead.membership import StandaloneServer, is_following
@@ -75,12 +76,9 @@ def follows(target: Servers) -> bool:
 def login_to(target: Servers) -> Login:
     """How to log in to the server that takes writes, as its superuser."""
     if target.server is not None:
-        one, role = target.server, target.server.access.superuser
-        return Login(one.address, one.port, role.name, role.password, one.ca)
-    machine = leading(target)
+        return superuser_login(target.server)
     assert target.scope is not None  # noqa: S101 - a target has a server or a scope
-    member, role = target.scope.members[machine], target.scope.access.superuser
-    return Login(member.address, member.port, role.name, role.password, member.operator.ca)
+    return superuser_login(target.scope.members[leading(target)])
 
 
 class StackSummary(Protocol):

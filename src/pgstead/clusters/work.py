@@ -11,6 +11,7 @@ from pgstead.agent.common.progress import Amount
 from pgstead.agent.postgres.work import COPYING_DATA, REWINDING, RUNNING, STARTING, STOPPING, Work
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.groups import DataFolder, Groups, PatroniScope
+from pgstead.clusters.logins import other_site_logins, superuser_login
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.membership import PatroniMember, StandaloneServer
 from pgstead.parallel import first_answer, together
@@ -114,20 +115,11 @@ def _ask(query: str, login: Login) -> int | None:
     return None
 
 
-def _login(server: PatroniMember | StandaloneServer) -> Login:
-    role = server.access.superuser
-    ca = server.operator.ca if isinstance(server, PatroniMember) else server.ca
-    return Login(server.address, server.port, role.name, role.password, ca)
-
-
 def of_scope(scope: PatroniScope) -> ServerWork:
-    """That of all members: one may wait for another. Two sites have the same passwords."""
-    sources = list(map(_login, scope.members.values()))
+    """That of all members: one may wait for another."""
+    sources = list(map(superuser_login, scope.members.values()))
     if (other := scope.first.other_site) and other.stack_id:
-        role = scope.access.superuser
-        sources += [
-            Login(host, other.port, role.name, role.password, other.ca) for host in other.hosts
-        ]
+        sources += other_site_logins(scope.first).values()
     return ServerWork(scope.folders, sources)
 
 
@@ -151,7 +143,7 @@ def write_checkpoint(
     counters = Counters()
 
     def checkpoint() -> None:
-        with connect(_login(server)) as session:
+        with connect(superuser_login(server)) as session:
             session.unhurried()
             session.rows("CHECKPOINT")
 

@@ -7,7 +7,7 @@ import pytest
 from pgstead.clusters.etcd import view as etcd_view
 from pgstead.clusters.etcd.membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, Groups
-from pgstead.clusters.health import of_groups
+from pgstead.clusters.health import troubles
 from pgstead.membership import EtcdMember, TlsClient
 
 TLS = TlsClient("ca", "crt", "key")
@@ -28,21 +28,21 @@ def seen(monkeypatch: pytest.MonkeyPatch, view: View) -> None:
 
 def test_all_well_is_well(monkeypatch: pytest.MonkeyPatch) -> None:
     seen(monkeypatch, View(seats()))
-    assert of_groups(GROUPS).ok
+    assert not troubles(GROUPS)
 
 
 def test_one_that_is_ill_is_a_reason_unless_it_is_the_one(monkeypatch: pytest.MonkeyPatch) -> None:
     seen(monkeypatch, View(seats(2)))
-    assert of_groups(GROUPS).reasons == ("etcd.main: not healthy: etcd-2",)
-    assert of_groups(GROUPS, without="etcd-2").ok
+    assert troubles(GROUPS) == ["etcd.main: not healthy: etcd-2"]
+    assert not troubles(GROUPS, without="etcd-2")
 
 
 def test_without_space_only_etcds_own_members_are_disturbed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     seen(monkeypatch, View(seats(), no_space=True))
-    (reason,) = of_groups(GROUPS).reasons
+    (reason,) = troubles(GROUPS)
     assert reason.startswith("etcd.main: alarm NOSPACE: etcd takes no writes")
-    assert of_groups(GROUPS, without="etcd-2", space=False).ok
+    assert not troubles(GROUPS, without="etcd-2", space=False)
     seen(monkeypatch, View(seats(3), no_space=True))
-    assert not of_groups(GROUPS, without="etcd-2", space=False).ok
+    assert troubles(GROUPS, without="etcd-2", space=False)

@@ -204,12 +204,12 @@ def archived_timelines(
 def look(session: StackView, target: Servers, repository: str = "") -> Backups:
     """A target's backups in one repository, as whichever of its machines answers tells of them."""
     with waiting_for(f"the backups of {target.name} to be listed", LONGEST):
-        return _listed(*_look(session, target, repository, thorough=True))
+        return _listed(_look(session, target, repository, thorough=True))
 
 
 def glance(session: StackView, target: Servers) -> Backups:
     """A target's backups, with a listing of the WAL archive that may be some minutes old."""
-    return _listed(*_look(session, target, "", thorough=False))
+    return _listed(_look(session, target, "", thorough=False))
 
 
 def in_each_repository(session: StackView, target: Servers, *, thorough: bool) -> list[Backups]:
@@ -223,19 +223,16 @@ def in_each_repository(session: StackView, target: Servers, *, thorough: bool) -
 
 def _look_at_each(session: StackView, target: Servers, *, thorough: bool) -> list[Backups]:
     looking, names = partial(_look, session, target, thorough=thorough), repositories_of(session)
-    answers = side_by_side(looking, names) if names[1:] else map(looking, names)
-    return [replace(found, error=error) for found, error in answers]
+    return side_by_side(looking, names) if names[1:] else list(map(looking, names))
 
 
-def _listed(found: Backups, error: str) -> Backups:
-    if error:
-        raise NotReady(error)
+def _listed(found: Backups) -> Backups:
+    if found.error:
+        raise NotReady(found.error)
     return found
 
 
-def _look(
-    session: StackView, target: Servers, repository: str, *, thorough: bool
-) -> tuple[Backups, str]:
+def _look(session: StackView, target: Servers, repository: str, *, thorough: bool) -> Backups:
     """The backups; or why they cannot be listed, with what the leader knows by itself."""
     queue = (session.stack.backup or Backup()).queue
 
@@ -255,14 +252,14 @@ def _look(
     asked = _answers(ask, *_best_first(target))
     first, error = next(asked)
     if first and not error:
-        return first, ""
+        return first
     answers = list(asked)
     for found, why in answers:
         if found and not why:
-            return replace(found, leader_error=error if first else ""), ""
+            return replace(found, leader_error=error if first else "")
     said = "; ".join((error, *(why for _, why in answers)))
     found = first or Backups(target.name, (), 0, repository=repository)
-    return found, f"the backups of {found.title} cannot be listed: {said}"
+    return replace(found, error=f"the backups of {found.title} cannot be listed: {said}")
 
 
 def _repository_seconds() -> int:

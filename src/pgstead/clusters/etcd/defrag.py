@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 
-from pgstead.clients.etcd import EtcdClient, alarms, compact, defragment, disarm
+from pgstead.clients.etcd import alarms, compact, defragment, disarm
 from pgstead.clients.etcd_answers import NO_SPACE
 from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import EtcdCluster, Previous
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
-from pgstead.parallel import together
+from pgstead.parallel import side_by_side
 from pgstead.waiting import wait
 
 SETTLED_SECONDS = 60.0
@@ -95,20 +95,17 @@ def _trouble(holders: Collection[Holder]) -> str:
 def observe(cluster: EtcdCluster) -> tuple[Holder, ...]:
     """The members as each describes itself, in the machines' order; asked side by side."""
     client = cluster.client()
-    client.timeout = min(client.timeout, 3.0)
-    places = cluster.places
-    seen = together(lambda one: _holder(client, one, places[one]), {one: one for one in places})
-    return tuple(seen.values())
 
+    def ask(machine: str) -> Holder:
+        """A member without a leader accepts no login: it may say nothing, and is not healthy."""
+        try:
+            said = client.at(*cluster.places[machine]).status()
+        except ClientError:
+            return Holder(machine)
+        sizes = said.database_bytes, said.used_bytes
+        return Holder(machine, said.member, said.leader, *sizes, said.revision)
 
-def _holder(client: EtcdClient, machine: str, place: tuple[str, int]) -> Holder:
-    """A member without a leader accepts no login: it may say nothing, and is not healthy."""
-    try:
-        said = client.at(*place).status()
-    except ClientError:
-        return Holder(machine)
-    sizes = said.database_bytes, said.used_bytes
-    return Holder(machine, said.member, said.leader, *sizes, said.revision)
+    return tuple(side_by_side(ask, cluster.members))
 
 
 def free_space(cluster: EtcdCluster, previous: Previous) -> Steps:
@@ -117,42 +114,24 @@ def free_space(cluster: EtcdCluster, previous: Previous) -> Steps:
     Raises `NotReady` where a member stays away or the alarm comes back, `ClientError` for what
     etcd refuses.
     """
-    yield from _await_all(cluster)
-    yield Step(
-        f"compact etcd cluster {cluster.name} to its current revision",
-        partial(_compact, cluster, previous),
-    )
-    yield from _defragment_each(cluster, previous)
-    yield Step(
-        f"disarm the alarms of etcd cluster {cluster.name}", partial(_disarm, cluster, previous)
-    )
-
-
-def _await_all(cluster: EtcdCluster) -> Steps:
-    """Wait for all members before anything begins."""
     what = f"etcd cluster {cluster.name}"
-    yield from decided(lambda: next_member(observe(cluster), ()), what=what, hint=HINT)
-
-
-def _defragment_each(cluster: EtcdCluster, previous: Previous) -> Steps:
     done: list[str] = []
+
+    def decide() -> Next:
+        return next_member(observe(cluster), done)
+
+    yield from decided(decide, what=what, hint=HINT)  # all members, before anything begins
+    yield Step(f"compact {what} to its current revision", partial(_compact, cluster, previous))
     while True:
-        what = f"defragmenting etcd cluster {cluster.name}"
-        following = yield from decided(
-            lambda: next_member(observe(cluster), done), what=what, hint=HINT
-        )
+        following = yield from decided(decide, what=f"defragmenting {what}", hint=HINT)
         if following.do is Do.DONE:
-            return
+            break
         machine = following.machine
-        yield Step(
-            f"defragment {machine}{_role(observe(cluster), machine)}",
-            partial(_defragment, cluster, previous, machine),
-        )
+        leads = any(holder.leads for holder in observe(cluster) if holder.machine == machine)
+        role = ", the leader" if leads else ""
+        yield Step(f"defragment {machine}{role}", partial(_defragment, cluster, previous, machine))
         done.append(machine)
-
-
-def _role(holders: Iterable[Holder], machine: str) -> str:
-    return next((", the leader" for one in holders if one.machine == machine and one.leads), "")
+    yield Step(f"disarm the alarms of {what}", partial(_disarm, cluster, previous))
 
 
 def _compact(cluster: EtcdCluster, previous: Previous) -> None:
@@ -195,14 +174,9 @@ def _well(cluster: EtcdCluster) -> Next:
     found = next_member(holders, ())
     if found.do is Do.WAIT:
         return found
-    behind = _behind(holders)
-    return Next(Do.WAIT, reason=f"behind: {', '.join(behind)}") if behind else Next(Do.DONE)
-
-
-def _behind(holders: Collection[Holder]) -> list[str]:
-    """The members that lack changes the leader has."""
     leading = order(holders)[-1].revision
-    return sorted(one.machine for one in holders if one.revision + ALLOWED < leading)
+    behind = sorted(holder.machine for holder in holders if holder.revision + ALLOWED < leading)
+    return Next(Do.WAIT, reason=f"behind: {', '.join(behind)}") if behind else Next(Do.DONE)
 
 
 ALLOWED = 100

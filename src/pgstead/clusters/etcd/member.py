@@ -48,13 +48,9 @@ class EtcdMachines:
         self.platform, self.clusters = platform, groups.etcd
         self.recorded, self.previous = recorded, previous
 
-    def serves(self, machine: str) -> bool:
-        """Whether that machine is an etcd member that serves."""
-        for cluster in self.clusters.values():
-            member = cluster.members.get(machine)
-            if member is not None:
-                return cluster.client().health(member.address, member.client_port).serves
-        return False
+    def serves(self, member: EtcdMember) -> bool:
+        client = self.clusters[member.cluster].client()
+        return client.health(member.address, member.client_port).serves
 
     def create(self, resource: Resource, machine: Machine, recorded: Recorded | None) -> Steps:
         """Steps until it is a voting member that serves; see `etcd_membership.join`."""
@@ -91,8 +87,7 @@ class EtcdMachines:
         return has_served(self.recorded.get(self.clusters[member.cluster].address))
 
     def _join(self, machine: Machine, member: EtcdMember, *, running: bool) -> Next:
-        cluster = self.clusters[member.cluster]
-        view = look(cluster.without(machine.name)) if len(cluster.members) > 1 else None
+        view = look(self._others(member))
         return membership.join(
             view,
             name=member.name,
@@ -129,7 +124,7 @@ class EtcdMachines:
         if following.do is Do.BOOTSTRAP:
             anew = recorded_members.token(self.recorded.get(cluster.address))
             return {"initial-cluster-token": f"{cluster.name}-{anew}"} if anew else {}
-        view = look(self._others(member)) if following.do is Do.START else None
+        view = look(self._others(member))
         if view is None:
             return {}
         told = view.initial_cluster(member.name, peer_url(member))
@@ -210,8 +205,15 @@ class EtcdMachines:
         self._wait_well(others)
 
     def _wait_well(self, others: EtcdCluster) -> None:
+        """Wait until those members, or as many of them as are listed, are healthy."""
+        urls = set(map(peer_url, others.members.values()))
+
         def decide() -> Next:
-            return _well(look(others), {peer_url(m) for m in others.members.values()})
+            view = look(others)
+            if view is None:
+                return Next(Do.WAIT, "no member answers")
+            ill = [s.name or s.peer_url for s in view.seats if s.peer_url in urls and not s.healthy]
+            return Next(Do.WAIT, f"not healthy: {', '.join(ill)}") if ill else Next(Do.DONE)
 
         wait_until_decided(decide, what=f"etcd cluster {others.name}")
 
@@ -267,22 +269,10 @@ def _is_voter(others: EtcdCluster, member: int) -> bool:
     return view is not None and any(seat.id == member and not seat.learner for seat in view.seats)
 
 
-def _well(view: View | None, urls: set[str]) -> Next:
-    """Whether those members, or as many of them as are listed, are healthy."""
-    if view is None:
-        return Next(Do.WAIT, "no member answers")
-    ill = [s.name or s.peer_url for s in view.seats if s.peer_url in urls and not s.healthy]
-    return Next(Do.WAIT, f"not healthy: {', '.join(ill)}") if ill else Next(Do.DONE)
-
-
 def _wait_healthy(cluster: EtcdCluster, member: EtcdMember) -> None:
-    client = cluster.client()
-    wait(
-        lambda: client.health(member.address, member.client_port).serves,
-        deadline=JOIN_SECONDS,
-        what=f"etcd member {member.name}",
-        error=lambda: client.health(member.address, member.client_port).reason,
-    )
+    health = partial(cluster.client().health, member.address, member.client_port)
+    what = f"etcd member {member.name}"
+    wait(lambda: health().serves, deadline=JOIN_SECONDS, what=what, error=lambda: health().reason)
 
 
 def _recorded(resource: Resource, recorded: Recorded | None) -> Recorded:

@@ -171,17 +171,9 @@ class EtcdProvider(ClusterProvider):
             text = _permissions_text(root.role_permissions(user.name)) if granted else None
             yield f"prefixes:{user.name}", text
 
-    def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
-        """Create users, then turn authentication on."""
-        del recorded
-        yield from self._steps(resource)
-
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Correct users and authentication; what is right already is left alone."""
         del changed
-        yield from self._steps(resource)
-
-    def _steps(self, resource: Resource) -> Steps:
         cluster = self.clusters[resource.address]
         access = cluster.access
         if access is None:
@@ -257,12 +249,12 @@ def converge(cluster: EtcdCluster, access: EtcdAccess, previous: Previous) -> No
     for user in access.users:
         _ensure_user(client, user.name, user.password, present=user.name in users)
         _ensure_role(client, user.name, _permissions(user))
+    # The administrator's password comes last: it ends the old one, which the steps before need.
+    if admin is not None and (client.password != admin[1] if enabled else admin[0] in users):
+        client.user_change_password(*admin)
+        client.password = admin[1]
     if not enabled:
-        _ensure_own_password(client, admin, existed=admin is not None and admin[0] in users)
         client.authentication_enable()
-        return
-    if admin is not None and client.password != admin[1]:
-        _ensure_own_password(client, admin, existed=True)
 
 
 def _ensure_user(client: EtcdClient, name: str, password: str, *, present: bool) -> None:
@@ -270,15 +262,6 @@ def _ensure_user(client: EtcdClient, name: str, password: str, *, present: bool)
         client.user_add(name, password)
     elif not client.accepts(name, password):
         client.user_change_password(name, password)
-
-
-def _ensure_own_password(
-    client: EtcdClient, admin: tuple[str, str] | None, *, existed: bool
-) -> None:
-    """Set the administrator's password last: it ends the old one, which the steps before need."""
-    if admin is not None and existed:
-        client.user_change_password(*admin)
-        client.password = admin[1]
 
 
 def _permissions(user: EtcdUser) -> frozenset[Permission]:

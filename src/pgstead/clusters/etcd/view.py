@@ -96,18 +96,12 @@ def _seats(
     members: tuple[Member, ...],
     known: dict[tuple[str, int], Health],
 ) -> tuple[Seat, ...]:
-    places = {str(member.id): _place(cluster, member) for member in members}
-    others = {k: at for k, at in places.items() if at is not None and at not in known}
-    found = _health(client, others)
-
-    def healthy(member: Member) -> bool:
-        at = places[str(member.id)]
-        if at is None:
-            return False
-        return (known.get(at) or found.get(str(member.id)) or Health(False)).serves
-
+    places = {member.id: _place(cluster, member) for member in members}
+    others = {str(place): place for place in places.values() if place and place not in known}
+    health = known | {others[key]: found for key, found in _health(client, others).items()}
+    healthy = {place for place in health if health[place].serves}
     return tuple(
-        Seat(m.id, m.name, m.peer_urls[0], m.started, m.is_learner, healthy(m))
+        Seat(m.id, m.name, m.peer_urls[0], m.started, m.is_learner, places[m.id] in healthy)
         for m in sorted(members, key=lambda member: (member.name, member.id))
         if m.peer_urls
     )

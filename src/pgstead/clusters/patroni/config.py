@@ -10,10 +10,17 @@ from typing import Any
 
 from pgstead.agent.alerts.problems import lost_words
 from pgstead.agent.patroni import lost_slots
-from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import condition
 from pgstead.clusters.backups import full_wal
-from pgstead.clusters.groups import Groups, PatroniScope, Previous, api, status_of, those_made
+from pgstead.clusters.groups import (
+    Groups,
+    PatroniScope,
+    Previous,
+    api,
+    patch_config,
+    status_of,
+    those_made,
+)
 from pgstead.clusters.patroni import bootstrap, own_settings, rebuild_steps, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
@@ -104,9 +111,9 @@ class PatroniProvider(ClusterProvider):
         values = {f"{settings.PREFIX}{name}": value for name, value in flat.items()}
         notes = (PAUSED,) if config.get("pause") else ()
         answers = asking.result()
-        waits = ", ".join(_waiting_for_restart(scope, answers)) or (
-            UNFINISHED if settings.FORMER in config else NONE
-        )
+        pending = (name for name, status in answers.items() if status and status.pending_restart)
+        waiting = sorted(scope.members[machine].name for machine in pending)
+        waits = ", ".join(waiting) or (UNFINISHED if settings.FORMER in config else NONE)
         damaged, left = rebuild_steps.words(rebuild_steps.damaged(self.platform, scope, answers))
         full = full_wal.found(self.platform, self.groups.machines, scope, answers)
         names = ", ".join(scope.members[machine].name for machine in full)
@@ -278,7 +285,7 @@ class PatroniProvider(ClusterProvider):
         restarts = needing_restart(scope, settings.parameters(part), self.previous)
         if settings.LAG in part and scope.first.settings.get("synchronous_mode"):
             _wait_synchronous(scope)
-        patroni_steps.patch(scope, {**part, **kept})
+        patch_config(scope, {**part, **kept})
         if restarts:
             _wait_noticed(scope, {**part, **kept}, restarts)
 
@@ -294,14 +301,6 @@ def needing_restart(
             contexts |= server.contexts()
             break
     return frozenset(n for n in map(str.lower, parameters) if contexts.get(n) == POSTMASTER)
-
-
-def _waiting_for_restart(
-    scope: PatroniScope, answers: Mapping[str, NodeStatus | None]
-) -> tuple[str, ...]:
-    """The names of the members that report a pending restart; their answers are by machine."""
-    waiting = (machine for machine, one in answers.items() if one and one.pending_restart)
-    return tuple(sorted(scope.members[machine].name for machine in waiting))
 
 
 def _config(scope: PatroniScope) -> dict[str, Any]:

@@ -8,11 +8,20 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
-from pgstead.clients.postgres import Login, connect
+from pgstead.clients.postgres import connect
 from pgstead.clusters import condition, recorded_members
 from pgstead.clusters.drain import after_draining
 from pgstead.clusters.etcd.view import as_root
-from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, Previous, api, those_made
+from pgstead.clusters.groups import (
+    DataFolder,
+    Groups,
+    PatroniScope,
+    Previous,
+    api,
+    patch_config,
+    those_made,
+)
+from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.settings import NO_SLOTS_TTL, SLOTS_TTL
@@ -55,15 +64,8 @@ class PatroniMachines:
         self.recorded, self.previous = recorded, previous
         self._restarted: frozenset[str] = frozenset()
 
-    def serves(self, machine: str) -> bool:
-        """Whether that machine is a Patroni member that serves."""
-        for scope in self.groups.patroni.values():
-            member = scope.members.get(machine)
-            if member is not None:
-                view = patroni_view.look(scope)
-                node = view.node(member.name) if view else None
-                return node is not None and node.serving
-        return False
+    def serves(self, member: PatroniMember) -> bool:
+        return patroni_view.serves(self.groups.patroni[member.scope], member.name)
 
     def create(self, resource: Resource, machine: Machine, recorded: Recorded | None) -> Steps:
         """Create it; a member that joins a running cluster is waited for until it streams.
@@ -145,8 +147,7 @@ class PatroniMachines:
         Patroni, and the next Patroni of the same name still holds the leader lock.
         """
         scope = self.groups.patroni[member.scope]
-        view = patroni_view.look(scope)
-        node = view.node(member.name) if view else None
+        was_serving = self.serves(member)
         yield from patroni_steps.make_way(
             scope, member.name, keeps_leading=keeps_leading, preferred=self._restarted
         )
@@ -155,7 +156,7 @@ class PatroniMachines:
         else:
             yield from self.draining(scope.name, member.name, steps)
             self._restarted |= {member.name}
-        if node is not None and node.serving:
+        if was_serving:
             yield Step(f"wait until {member.name} serves again", self._serving(scope, member))
 
     def draining(self, scope: str, name: str, steps: Steps) -> Steps:
@@ -247,7 +248,7 @@ def _former(scope: PatroniScope, place: RecordedMember) -> PatroniMember:
 
 def _loaded(member: PatroniMember) -> datetime | None:
     """When its PostgreSQL read its configuration; None if it does not answer."""
-    with suppress(ClientError), connect(_login(member)) as server:
+    with suppress(ClientError), connect(superuser_login(member)) as server:
         return server.loaded_at()
     return None
 
@@ -269,11 +270,6 @@ def _wait_loaded(member: PatroniMember, before: datetime, deadline: float) -> No
     )
 
 
-def _login(member: PatroniMember) -> Login:
-    role = member.access.superuser
-    return Login(member.address, member.port, role.name, role.password, member.operator.ca)
-
-
 def drop_slot(scope: PatroniScope, name: str) -> None:
     """Have Patroni drop the slots of a member that is gone, which would retain WAL.
 
@@ -285,20 +281,20 @@ def drop_slot(scope: PatroniScope, name: str) -> None:
     if not _has_slot(scope, slot):
         return
     before = (patroni_view.config(scope) or {}).get(SLOTS_TTL)
-    patroni_steps.patch(scope, {SLOTS_TTL: NO_SLOTS_TTL})
+    patch_config(scope, {SLOTS_TTL: NO_SLOTS_TTL})
     with suppress(NotReady):
         wait(
             lambda: not _has_slot(scope, slot),
             deadline=SLOT_SECONDS,
             what=f"replication slot {slot} to be dropped",
         )
-    patroni_steps.patch(scope, {SLOTS_TTL: None if before == NO_SLOTS_TTL else before})
+    patch_config(scope, {SLOTS_TTL: None if before == NO_SLOTS_TTL else before})
 
 
 def _has_slot(scope: PatroniScope, slot: str) -> bool:
     """Whether any answering server has the slot; Patroni keeps slots on standbys too."""
     for member in scope.members.values():
-        with suppress(ClientError), connect(_login(member)) as server:
+        with suppress(ClientError), connect(superuser_login(member)) as server:
             if any(found.name == slot for found in server.slots()):
                 return True
     return False

@@ -32,10 +32,11 @@ from pgstead.agent.rebuild.conditions import (
     removed_segment,
 )
 from pgstead.clients.patroni import LEADER, NodeStatus
-from pgstead.clients.postgres import Login, connect
+from pgstead.clients.postgres import connect
 from pgstead.clusters import condition, work
 from pgstead.clusters.backups import calls
 from pgstead.clusters.groups import PatroniScope, api, status_of
+from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.engine.resource import Step, Steps
@@ -88,7 +89,6 @@ def serves_well(status: NodeStatus) -> bool:
 def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: bool) -> Examined:
     """What to do about one member; `named`: the user asked for it."""
     member = scope.members[machine]
-    asked = patroni_view.ask(scope)
     view = patroni_view.look(scope)
     leader = view.leader.name if view and view.leader else ""
     node = view.node(member.name) if view else None
@@ -105,7 +105,7 @@ def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: boo
     verdict = decide_rebuild(
         standby,
         leader=leader,
-        paused=bool(asked and asked[0].paused),
+        paused=bool(view and view.paused),
         others=[name for name in others if name != member.name],
         named=named,
     )
@@ -246,9 +246,7 @@ class Data:
 def _timelines(scope: PatroniScope, leader: str) -> LeaderWal:
     """The leader's WAL, as PostgreSQL itself reports it. Raises `ClientError`."""
     member = scope.members[scope.machine_of(leader) or ""]
-    role = scope.access.superuser
-    login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
-    with connect(login) as server:
+    with connect(superuser_login(member)) as server:
         return LeaderWal.of(server.rows(LEADER_WAL_QUERY)[0])
 
 
@@ -265,9 +263,8 @@ def steps(
     name = found.member.name
     if found.verdict.do in (Rebuild.KEEP, Rebuild.COPY):
         yield from StandbyCopies(scope, name).steps()
-    if found.verdict.do is Rebuild.KEEP:
-        yield Step(f"keep the old data of {name}", partial(_keep, platform, found, kept))
-    if found.verdict.do in (Rebuild.KEEP, Rebuild.COPY):
+        if found.verdict.do is Rebuild.KEEP:
+            yield Step(f"keep the old data of {name}", partial(_keep, platform, found, kept))
         title = f"copy {name} again from {found.leader}"
         yield Step(title, partial(_copy, platform, found))
     words = partial(condition.last_words, platform, [found.machine])
@@ -303,9 +300,7 @@ def wait_copied(scope: PatroniScope, member: PatroniMember, words: Callable[[], 
     def serves() -> bool:
         status = status_of(member)
         state[:] = [status.state if status else "Patroni does not answer"]
-        view = patroni_view.look(scope)
-        node = view.node(member.name) if view else None
-        return node is not None and node.serving
+        return patroni_view.serves(scope, member.name)
 
     wait(
         serves,
@@ -328,16 +323,14 @@ def mend(platform: Platform, scope: PatroniScope) -> Steps:
 
 def words(found: Iterable[Examined]) -> tuple[str, tuple[str, ...]]:
     """For the plan: the standbys that will be copied, and notes on those that will not."""
-    every = list(found)
-    copied = [f"{one.member.name} ({one.verdict.reason})" for one in every if _copies(one)]
-    notes = tuple(
-        f"standby {one.member.name} cannot serve, and is left as it is: {one.verdict.reason};"
-        f" `{REBUILD_COMMAND} {one.machine}` copies it again and keeps its old data"
-        for one in every
-        if not _copies(one)
-    )
-    return ", ".join(copied), notes
-
-
-def _copies(found: Examined) -> bool:
-    return found.verdict.do is Rebuild.COPY
+    copied, notes = [], []
+    for standby in found:
+        name, reason = standby.member.name, standby.verdict.reason
+        if standby.verdict.do is Rebuild.COPY:
+            copied.append(f"{name} ({reason})")
+        else:
+            notes.append(
+                f"standby {name} cannot serve, and is left as it is: {reason};"
+                f" `{REBUILD_COMMAND} {standby.machine}` copies it again and keeps its old data"
+            )
+    return ", ".join(copied), tuple(notes)

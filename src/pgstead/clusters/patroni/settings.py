@@ -143,7 +143,7 @@ def phases(
     """
     changed = parameters(patch)
     now = parameters(observed)
-    lowered = {name: value for name, value in changed.items() if _lowers(name, now, value)}
+    lowered = {name: new for name, new in changed.items() if lowers(name, now.get(name), new)}
     rest = {name: value for name, value in changed.items() if name not in lowered}
     first = with_parameters(patch, rest) if lowered else dict(patch)
     last = with_parameters({}, lowered)
@@ -198,12 +198,6 @@ def with_parameters(patch: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict
         postgresql[inner] = dict(chosen)
     rest = {key: value for key, value in patch.items() if key != outer}
     return {**rest, **({outer: postgresql} if postgresql else {})}
-
-
-def _lowers(name: str, now: Mapping[str, Any], value: Any) -> bool:
-    if name not in PRIMARY_FIRST:
-        return False
-    return lowers(name, now.get(name), value)
 
 
 def lowers(name: str, before: Any, after: Any) -> bool:

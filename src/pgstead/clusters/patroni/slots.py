@@ -18,8 +18,9 @@ from pgstead.agent.alerts.problems import how_to_drop, is_subscribers
 from pgstead.agent.common.units import format_size
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
-from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
+from pgstead.clients.postgres import LogicalSlot, PostgresClient, connect_with_any
 from pgstead.clusters.groups import PatroniScope, patch_config
+from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import settings
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres.content import DROPPED, password_key
@@ -374,8 +375,6 @@ def as_superuser(
     scope: PatroniScope, member: PatroniMember
 ) -> AbstractContextManager[PostgresClient]:
     """A session with a member's PostgreSQL, by the superuser's password or its former one."""
-    role = scope.access.superuser
-    login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
-    return connect_with_any(
-        login, scope.previous(f"{scope.postgres_address}/{password_key(role.name)}")
-    )
+    login = superuser_login(member)
+    earlier = scope.previous(f"{scope.postgres_address}/{password_key(login.user)}")
+    return connect_with_any(login, earlier)

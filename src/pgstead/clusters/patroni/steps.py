@@ -19,6 +19,7 @@ from pgstead.clusters.patroni import rolling_restart, settings, slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
 from pgstead.clusters.patroni.handover import RESTART_SECONDS, hand_over, restart_leader
+from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.clusters.postgres import server_log
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
@@ -53,45 +54,39 @@ parameter of its primary starts with the old value, and needs another restart.""
 HINT = "see `pgstead status` and the members' logs; run the command again to continue"
 
 
-def ready(scope: PatroniScope) -> rolling_restart.Next:
+def ready(scope: PatroniScope) -> Next:
     """Whether every member serves and, where commits wait for a standby, one is named.
 
     While a cluster is bootstrapped any standby may acknowledge, even a base backup.
     """
     view = patroni_view.look(scope)
     if view is None:
-        return rolling_restart.Next(rolling_restart.Do.WAIT, "no member answers")
+        return Next(Do.WAIT, "no member answers")
     trouble = view.trouble()
     if trouble:
-        return rolling_restart.Next(rolling_restart.Do.WAIT, trouble)
+        return Next(Do.WAIT, trouble)
     named = any(node.synchronous and node.serving for node in view.nodes)
     if view.synchronous and len(view.expected - view.never_leading) > 1 and not named:
-        return rolling_restart.Next(rolling_restart.Do.WAIT, "no synchronous standby is named yet")
-    return rolling_restart.Next(rolling_restart.Do.DONE)
+        return Next(Do.WAIT, "no synchronous standby is named yet")
+    return Next(Do.DONE)
 
 
-def wait_ready(
-    scope: PatroniScope,
-    deadline: float = FIRST_START_SECONDS,
-    *,
-    attempts: Attempts,
-    words: Callable[[], str] = str,
-) -> None:
+def wait_ready(scope: PatroniScope, *, attempts: Attempts, words: Callable[[], str] = str) -> None:
     """Return once the cluster is `ready`; for `words` see `deciding.wait_until_decided`.
 
     Raises `NotReady` at once where PostgreSQL does not start with its settings.
     """
 
-    def decide() -> rolling_restart.Next:
+    def decide() -> Next:
         following = ready(scope)
-        if following.do is rolling_restart.Do.WAIT:
+        if following.do is Do.WAIT:
             attempts.check()
         return following
 
     wait_until_decided(
         decide,
         what=f"Patroni cluster {scope.name}",
-        deadline=deadline,
+        deadline=FIRST_START_SECONDS,
         interval=BOOTSTRAP_INTERVAL,
         words=words,
         progress=work.of_scope(scope),
@@ -155,14 +150,12 @@ def wait_serving(
 ) -> None:
     """Return once that member leads or streams; for `words` see `deciding.wait_until_decided`."""
 
-    def decide() -> rolling_restart.Next:
+    def decide() -> Next:
         view = patroni_view.look(scope)
         node = view.node(name) if view else None
         if node and (node.serving or (or_failed and node.failed)):
-            return rolling_restart.Next(rolling_restart.Do.DONE)
-        return rolling_restart.Next(
-            rolling_restart.Do.WAIT, "it does not stream yet" if view else "no answer"
-        )
+            return Next(Do.DONE)
+        return Next(Do.WAIT, "it does not stream yet" if view else "no answer")
 
     what = f"{name} of Patroni cluster {scope.name}"
     wait_until_decided(
@@ -230,9 +223,7 @@ def start_failed(scope: PatroniScope, name: str) -> None:
         with suppress(ClientError):
             if client.status().failed:
                 client.restart(timeout=RESTART_SECONDS)
-        view = patroni_view.look(scope)
-        node = view.node(name) if view else None
-        return node is not None and node.serving
+        return patroni_view.serves(scope, name)
 
     with suppress(NotReady):
         wait(
@@ -250,13 +241,10 @@ def wait_back(scope: PatroniScope, name: str, words: Callable[[], str]) -> None:
     Raises `NotReady` with `words` if its PostgreSQL does not start, also after further attempts.
     """
     _wait_back(scope, name)
-    view = patroni_view.look(scope)
-    node = view.node(name) if view else None
+    node = patroni_view.node_of(scope, name)
     if node is not None and node.failed:
         start_failed(scope, name)
-        view = patroni_view.look(scope)
-        node = view.node(name) if view else None
-        if node is None or not node.serving:
+        if not patroni_view.serves(scope, name):
             raise NotReady(f"its PostgreSQL does not start: {words() or 'see its log'}")
 
 
@@ -290,9 +278,9 @@ def roll(
     while True:
         decide = partial(_roll, scope, joining, done, standbys_only=standbys_only)
         following = yield from decided(decide, what=what, hint=HINT, progress=work.of_scope(scope))
-        if following.do is rolling_restart.Do.DONE:
+        if following.do is Do.DONE:
             return
-        if following.do is rolling_restart.Do.UNDO:
+        if following.do is Do.UNDO:
             yield from _undo(platform, scope, following.member)
         done[following.member] = done.get(following.member, 0) + 1
         if done[following.member] > ATTEMPTS:
@@ -305,10 +293,10 @@ def roll(
 
 def _roll(
     scope: PatroniScope, joining: frozenset[str], tried: Collection[str], *, standbys_only: bool
-) -> rolling_restart.Next:
+) -> Next:
     view = patroni_view.look(scope)
     if view is None:
-        return rolling_restart.Next(rolling_restart.Do.WAIT, "no member answers")
+        return Next(Do.WAIT, "no member answers")
     absent = joining - {node.name for node in view.nodes if node.serving}
     view = replace(view, expected=view.expected - absent)
     return rolling_restart.roll(view, tried, standbys_only=standbys_only)
@@ -329,19 +317,18 @@ def _undo(platform: Platform, scope: PatroniScope, name: str) -> Steps:
         partial(settle, scope, settings.undoing(config)),
     )
     yield Step(f"start PostgreSQL of {name} with them", partial(start_failed, scope, name))
-    view = patroni_view.look(scope)
-    node = view.node(name) if view else None
+    is_back = patroni_view.serves(scope, name)
     back = "runs again with the former settings"
     raise NotReady(
         f"PostgreSQL of {name} does not start with {changed}: {why}; "
-        f"it {back if node and node.serving else 'does not start with the former settings either'}",
+        f"it {back if is_back else 'does not start with the former settings either'}",
         hint="correct it in the stack file and run `pgstead up` again; "
         f"`pgstead logs` shows all that {machine} said",
     )
 
 
-def _step(scope: PatroniScope, following: rolling_restart.Next, *, stops: bool = False) -> Step:
-    if following.do is rolling_restart.Do.SWITCHOVER:
+def _step(scope: PatroniScope, following: Next, *, stops: bool = False) -> Step:
+    if following.do is Do.SWITCHOVER:
         successor = following.candidate or "another member"
         which = f", which {following.reason}" if following.reason else ""
         return Step(
@@ -364,7 +351,7 @@ def make_way(
 ) -> Steps:
     """Steps until that member may be stopped for a moment; see `rolling.disturb`."""
 
-    def decide() -> rolling_restart.Next:
+    def decide() -> Next:
         view = patroni_view.look(scope)
         view = view and replace(view, preferred=preferred)
         return rolling_restart.disturb(view, name, keeps_leading=keeps_leading)
@@ -392,18 +379,18 @@ def make_gone(
     expected = frozenset(member.name for member in scope.members.values())
     everyone = replace(scope, members={**scope.members, **former, leaving.name: leaving})
 
-    def decide() -> rolling_restart.Next:
+    def decide() -> Next:
         view = patroni_view.look(everyone, expected=expected)
         return rolling_restart.remove(view and replace(view, preferred=preferred), leaving.name)
 
     yield from _until_go(everyone, f"removing {leaving.name}", decide)
 
 
-def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling_restart.Next]) -> Steps:
+def _until_go(scope: PatroniScope, what: str, decide: Callable[[], Next]) -> Steps:
     yield from slots.keep(scope)
     while True:
         following = yield from decided(decide, what=what, hint=HINT, progress=work.of_scope(scope))
-        if following.do is rolling_restart.Do.GO:
+        if following.do is Do.GO:
             return
         yield _step(scope, following, stops=True)
 
@@ -413,7 +400,7 @@ patch = patch_config
 
 def settle(scope: PatroniScope, undoing: Mapping[str, Any]) -> None:
     """Send the last patch of a parameter change, and wait until members have seen it."""
-    patch(scope, undoing)
+    patch_config(scope, undoing)
     with suppress(NotReady):
         wait(
             lambda: settings.FORMER not in (patroni_view.config(scope) or {}),

@@ -17,9 +17,10 @@ from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove, withou
 from pgstead.agent.failover.succession import awaited_members, lacks_leader
 from pgstead.agent.failover.wal_reports import END_QUERY, STATE_QUERY, wal_report
 from pgstead.clients.etcd import EtcdClient, encoded
-from pgstead.clients.postgres import Login, connect
+from pgstead.clients.postgres import connect
 from pgstead.clusters.agents import etcd_of
 from pgstead.clusters.groups import Groups, PatroniScope, status_of
+from pgstead.clusters.logins import superuser_login
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import PatroniMember
 
@@ -88,11 +89,9 @@ def _with_reports(view: EtcdView, scope: PatroniScope) -> Succession:
 
 
 def _wal_report(member: PatroniMember) -> WalReport | None:
-    role = member.access.superuser
-    login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
     with (
         suppress(ClientError, NotReady),
-        connect(login, seconds=ANSWER_SECONDS, as_wal_sender=True) as server,
+        connect(superuser_login(member), seconds=ANSWER_SECONDS, as_wal_sender=True) as server,
     ):
         return wal_report(server.texts(STATE_QUERY), server.texts(END_QUERY))
     # Without a login, its Patroni still knows how much WAL it has at least.

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.postgres.collations import COLLATIONS_TAG
-from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus
+from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus, PatroniClient
 from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import settings
 from pgstead.clusters.patroni.rolling_restart import Node, View
@@ -17,6 +17,8 @@ from pgstead.errors import ClientError
 from pgstead.membership import PatroniMember, is_following
 from pgstead.parallel import first_answer, together
 from pgstead.spec.parameters.known import may_need_restart
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,19 +31,24 @@ class Answer:
 
 def ask(scope: PatroniScope) -> tuple[ClusterView, dict[str, Any]] | None:
     """The cluster's members and dynamic configuration, from the first that answers."""
-    return first_answer(_ask, scope.members)
+    return _first_answer(scope, lambda client: (client.cluster(), client.config()))
 
 
-def _ask(member: PatroniMember) -> tuple[ClusterView, dict[str, Any]] | None:
-    client = api(member)
-    with suppress(ClientError):
-        return client.cluster(), client.config()
-    return None
+def _first_answer(scope: PatroniScope, question: Callable[[PatroniClient], T]) -> T | None:
+    """All members know the same, so one answer is enough."""
+
+    def ask_member(member: PatroniMember) -> T | None:
+        with suppress(ClientError):
+            return question(api(member))
+        return None
+
+    return first_answer(ask_member, scope.members)
 
 
 def leader(scope: PatroniScope) -> str | None:
     """The holder of the leader key, from the first member that answers; None if there is none."""
-    return first_answer(_leader, scope.members) or None
+    cluster = _first_answer(scope, lambda client: client.cluster())
+    return cluster.leader.name if cluster and cluster.leader else None
 
 
 def promoted_leader(scope: PatroniScope) -> str | None:
@@ -68,23 +75,9 @@ def awaits_promotion(scope: PatroniScope, holder: str) -> bool:
     return status is not None and status.role == "replica"
 
 
-def _leader(member: PatroniMember) -> str | None:
-    """Empty, not None, for no leader: all members know the same, so one answer is enough."""
-    with suppress(ClientError):
-        found = api(member).cluster().leader
-        return found.name if found else ""
-    return None
-
-
 def config(scope: PatroniScope) -> dict[str, Any] | None:
     """The dynamic configuration, from the first member that answers."""
-    return first_answer(_config, scope.members)
-
-
-def _config(member: PatroniMember) -> dict[str, Any] | None:
-    with suppress(ClientError):
-        return api(member).config()
-    return None
+    return _first_answer(scope, lambda client: client.config())
 
 
 def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View | None:
@@ -116,6 +109,18 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
         changing=any(map(may_need_restart, settings.former(dynamic))),
         never_leading=frozenset(one.name for one in scope.members.values() if one.never_leads),
     )
+
+
+def node_of(scope: PatroniScope, name: str) -> Node | None:
+    """That member now; None if the cluster does not list it, or no member answers."""
+    view = look(scope)
+    return view.node(name) if view else None
+
+
+def serves(scope: PatroniScope, name: str) -> bool:
+    """Whether that member leads or streams now."""
+    node = node_of(scope, name)
+    return node is not None and node.serving
 
 
 def _count(dynamic: Mapping[str, Any]) -> int:

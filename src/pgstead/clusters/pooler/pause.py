@@ -20,11 +20,12 @@ from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.postgres import Login, answers, connect
 from pgstead.clusters.client_waits import client_waits, waiting_for_clients
 from pgstead.clusters.groups import PatroniScope
+from pgstead.clusters.logins import console_logins, superuser_login
 from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.clusters.patroni.view import serving_leader
 from pgstead.clusters.postgres.transactions import Awaited, Connect, wait_for_transactions
 from pgstead.errors import ClientError, NotReady
-from pgstead.membership import POOLER, LoadBalancer, StandaloneServer
+from pgstead.membership import LoadBalancer, StandaloneServer
 from pgstead.parallel import together
 from pgstead.waiting import latest, pause, wait
 
@@ -136,7 +137,7 @@ class Pause:
     def _await_primary(self) -> None:
         target = self._target
         if isinstance(target, StandaloneServer):
-            is_back, what = partial(answers, _superuser(target)), f"{target.name} to answer"
+            is_back, what = partial(answers, superuser_login(target)), f"{target.name} to answer"
             wait(is_back, deadline=PRIMARY_SECONDS, what=what, interval=_QUICKLY)
             return
         find, what = partial(serving_leader, target), "a member to lead"
@@ -202,32 +203,14 @@ def wait_left(balancer: LoadBalancer, leader: str) -> None:
 
 
 def _logins(target: Pooled) -> dict[str, Login]:
-    """Those for the consoles."""
     if isinstance(target, StandaloneServer):
-        poolers: Mapping[str, StandaloneServer | LoadBalancer] = {target.name: target}
-    else:
-        poolers = target.poolers
-    return {
-        name: Login(
-            one.address,
-            one.pooler_port,
-            POOLER,
-            one.pooler_password,
-            one.ca if isinstance(one, StandaloneServer) else one.operator.ca,
-        )
-        for name, one in poolers.items()
-        if one.pooler_port
-    }
-
-
-def _superuser(server: StandaloneServer) -> Login:
-    role = server.access.superuser
-    return Login(server.address, server.port, role.name, role.password, server.ca)
+        return console_logins({target.name: target})
+    return console_logins(target.poolers)
 
 
 def _sessions(target: Pooled) -> dict[str, Connect]:
     if isinstance(target, StandaloneServer):
-        return {target.name: partial(connect, _superuser(target))}
+        return {target.name: partial(connect, superuser_login(target))}
     return {one.name: partial(as_superuser, target, one) for one in target.members.values()}
 
 

@@ -13,6 +13,7 @@ from functools import partial
 from pgstead.clients import pgbouncer
 from pgstead.clients.postgres import Login
 from pgstead.clusters.groups import Groups, Previous
+from pgstead.clusters.logins import console_logins
 from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres.content import HOME, NONE, listed
 from pgstead.clusters.postgres.provider import (
@@ -38,7 +39,6 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
-from pgstead.membership import POOLER
 from pgstead.modules.pooler.pgbouncer import DIGEST_OF_LOGINS, LOGINS_FILE
 from pgstead.parallel import together
 from pgstead.waiting import wait
@@ -76,16 +76,8 @@ def _address(target: Target) -> str:
 def _consoles(target: Target, groups: Groups) -> dict[str, Login]:
     """How to log in to the target's poolers, by machine."""
     if target.scope is not None:
-        return {
-            name: Login(one.address, one.pooler_port, POOLER, one.pooler_password, one.operator.ca)
-            for name, one in target.scope.poolers.items()
-            if one.pooler_port
-        }
-    return {
-        name: Login(one.address, one.pooler_port, POOLER, one.pooler_password, one.ca)
-        for name, one in groups.standalone.items()
-        if name in target.servers and one.pooler_port
-    }
+        return console_logins(target.scope.poolers)
+    return console_logins({name: groups.standalone[name] for name in target.servers})
 
 
 class PoolerProvider(ClusterProvider):
@@ -124,13 +116,8 @@ class PoolerProvider(ClusterProvider):
 
         yield COPIES, listed(filter(has_copy, others))
 
-    def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
-        """Create the function, and remove its copies."""
-        del recorded
-        yield from self.update(resource, dict.fromkeys(resource.attributes, OnChange.RELOAD))
-
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
-        """Repair the function, or remove its copies."""
+        """Create or repair the function, and remove its copies."""
         target = self.targets[resource.address]
         if is_following(target):
             return

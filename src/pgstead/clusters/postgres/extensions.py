@@ -150,11 +150,6 @@ class ExtensionsProvider(ClusterProvider):
                 f" and may call functions that these roles have in its schema: {roles}"
             )
 
-    def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
-        """Create what is missing, and update what is old."""
-        del recorded
-        yield from self.update(resource, dict.fromkeys(resource.attributes, OnChange.RELOAD))
-
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Create missing extensions and update old ones, in the databases that changed."""
         target = self.targets[resource.address]

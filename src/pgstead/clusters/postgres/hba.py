@@ -28,7 +28,8 @@ class Attempt:
 
 def decisive(lines: Iterable[AccessLine], attempt: Attempt) -> AccessLine | None:
     """The first line that holds for it; without one, PostgreSQL refuses the login."""
-    return next((line for line in lines if _holds(line, attempt)), None)
+    possible = (line for line in lines if _is_login(line, attempt))
+    return next((line for line in possible if _is_address(line, attempt.address)), None)
 
 
 def by_host_name(lines: Iterable[AccessLine], attempt: Attempt) -> list[AccessLine]:
@@ -40,10 +41,6 @@ def by_host_name(lines: Iterable[AccessLine], attempt: Attempt) -> list[AccessLi
 def from_anywhere(lines: Iterable[AccessLine], attempt: Attempt) -> list[AccessLine]:
     """The lines that hold for it at some address."""
     return [line for line in lines if _is_login(line, attempt)]
-
-
-def _holds(line: AccessLine, attempt: Attempt) -> bool:
-    return _is_login(line, attempt) and _is_address(line, attempt.address)
 
 
 def _is_login(line: AccessLine, attempt: Attempt) -> bool:
@@ -78,9 +75,5 @@ def _is_address(line: AccessLine, address: str) -> bool:
         return True
     if line.netmask is None:  # a host's name, samehost, samenet: only the server can tell
         return False
-    network = ip_network(f"{line.address}/{_length(line.netmask)}", strict=False)
-    return ip_address(address) in network
-
-
-def _length(netmask: str) -> int:
-    return int(ip_address(netmask)).bit_count()
+    length = int(ip_address(line.netmask)).bit_count()
+    return ip_address(address) in ip_network(f"{line.address}/{length}", strict=False)

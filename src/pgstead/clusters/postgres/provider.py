@@ -115,16 +115,12 @@ def targets(groups: Groups) -> dict[str, Target]:
 
 
 def of_scope(scope: PatroniScope) -> Target:
-    servers = {name: _server(member) for name, member in scope.members.items()}
+    servers = {name: (m.address, m.port, m.operator.ca) for name, m in scope.members.items()}
     parameters = settings.parameters(scope.first.settings)
     logical = slots.possible(scope.first.settings)
     return Target(
         scope.postgres_address, scope.access, servers, parameters, scope, logical, scope.folders
     )
-
-
-def _server(member: PatroniMember) -> tuple[str, int, str]:
-    return (member.address, member.port, member.operator.ca)
 
 
 def _of_server(machine: str, server: StandaloneServer, folder: DataFolder | None) -> Target:
@@ -276,7 +272,7 @@ class PostgresProvider(ClusterProvider):
         notes: tuple[str, ...] = ()
         granted = grants.Seen()
         try:
-            with self._connect(target, machine) as server:
+            with connected(target, machine, self.previous) as server:
                 configuration = server.configuration(target.parameters)
                 if machine == primary:
                     there = slots.of_subscribers(server)
@@ -330,11 +326,7 @@ class PostgresProvider(ClusterProvider):
         target = self.targets[resource.address]
         role = target.access.superuser
         if is_following(target):
-            changed = {
-                key: how
-                for key, how in changed.items()
-                if content.is_by_hand(key) or content.is_in_use(key)
-            }
+            changed = {key: how for key, how in changed.items() if content.is_by_hand(key)}
         elif (
             content.password_key(role.name) in changed
             and shut_out(target, self.previous) is not None
@@ -347,7 +339,7 @@ class PostgresProvider(ClusterProvider):
         for machine in target.servers:
             prefix = content.guc_key(machine, "")
             if names := [key.removeprefix(prefix) for key in changed if key.startswith(prefix)]:
-                yield Step(f"undo ALTER SYSTEM on {machine}", partial(self._reset, machine))
+                yield Step(f"undo ALTER SYSTEM on {machine}", partial(self._reset, target, machine))
                 waits = target.scope if any(map(may_need_restart, names)) else waits
             if content.restart_key(machine) in changed:
                 yield Step(f"restart {machine}", partial(self._restart, machine))
@@ -392,9 +384,8 @@ class PostgresProvider(ClusterProvider):
             if target.access.counts_statements:
                 content.count_statements(server)
 
-    def _reset(self, machine: str) -> None:
-        target = next(t for t in self.targets.values() if machine in t.servers)
-        with self._connect(target, machine, CHANGE_SECONDS) as server:
+    def _reset(self, target: Target, machine: str) -> None:
+        with connected(target, machine, self.previous, CHANGE_SECONDS) as server:
             for name in server.configuration(()).overrides:
                 server.reset_override(name)
             before = server.loaded_at()
@@ -411,7 +402,7 @@ class PostgresProvider(ClusterProvider):
                 if target.scope is not None:
                     api(target.scope.members[machine]).reload()
                 else:
-                    with self._connect(target, machine, CHANGE_SECONDS) as server:
+                    with connected(target, machine, self.previous, CHANGE_SECONDS) as server:
                         server.reload()
         read_back(target, self.platform, self.previous, waiting=target.scope is None)
 
@@ -422,11 +413,6 @@ class PostgresProvider(ClusterProvider):
         with Pause(server) as pooler:
             pooler.begin_after_transactions()
             self.platform.restart(machine, service)
-
-    def _connect(
-        self, target: Target, machine: str, seconds: int = CONNECT_SECONDS
-    ) -> AbstractContextManager[PostgresClient]:
-        return connected(target, machine, self.previous, seconds)
 
 
 def earlier_passwords(target: Target, previous: Previous, role: str) -> tuple[str, ...]:
@@ -457,9 +443,8 @@ def connected(
     database: str = content.HOME,
 ) -> AbstractContextManager[PostgresClient]:
     """A connection as superuser, with the wanted password or an earlier one."""
-    role = target.access.superuser
-    earlier = earlier_passwords(target, previous, role.name)
-    login = replace(_login(target, machine, role.password), database=database)
+    login = _login(target, machine, database)
+    earlier = earlier_passwords(target, previous, login.user)
     return connect_with_any(login, earlier, seconds=seconds)
 
 
@@ -519,26 +504,22 @@ def _agreed(
 def disagreements(
     target: Target, previous: Previous, *, waiting: bool = True
 ) -> dict[str, list[str]]:
-    """Where servers differ from the stack file, in words, and on which machines."""
-    found: dict[str, list[str]] = {}
-    for machine, seen in _configurations(target, previous).items():
-        wanted = {**target.parameters, **target.own_parameters.get(machine, {})}
-        differing = map(str, in_effect.differences(wanted, seen, waiting=waiting))
-        for words in (*differing, *in_effect.refused(seen, target.parameters)):
-            found.setdefault(words, []).append(machine)
-    return found
-
-
-def _configurations(target: Target, previous: Previous) -> dict[str, Configuration]:
-    """The configuration that servers report, by machine; those that do not answer are left out."""
+    """Where the servers that answer differ from the stack file, in words, and on which machines."""
 
     def look(machine: str) -> Configuration | None:
         with suppress(ClientError), connected(target, machine, previous) as server:
             return server.configuration(target.parameters)
         return None
 
-    seen = together(look, {name: name for name in target.servers})
-    return {machine: one for machine, one in seen.items() if one is not None}
+    found: dict[str, list[str]] = {}
+    for machine, seen in together(look, {name: name for name in target.servers}).items():
+        if seen is None:
+            continue
+        wanted = {**target.parameters, **target.own_parameters.get(machine, {})}
+        differing = map(str, in_effect.differences(wanted, seen, waiting=waiting))
+        for words in (*differing, *in_effect.refused(seen, target.parameters)):
+            found.setdefault(words, []).append(machine)
+    return found
 
 
 def _refresh_pending_restart(member: PatroniMember, *, waiting: bool) -> None:
@@ -567,9 +548,9 @@ def _slots(
         yield from slots.dropped(target.access, lambda name: any(s.name == name for s in there))
 
 
-def _login(target: Target, machine: str, password: str) -> Login:
-    host, port, ca = target.servers[machine]
-    return Login(host, port, target.access.superuser.name, password, ca)
+def _login(target: Target, machine: str, database: str = content.HOME) -> Login:
+    (host, port, ca), role = target.servers[machine], target.access.superuser
+    return Login(host, port, role.name, role.password, ca, database)
 
 
 def find_primary(target: Target) -> str | None:
@@ -612,7 +593,7 @@ def _led(target: Target) -> str | None:
     """The primary; while nobody leads, members are asked rarely, since they are busy."""
     if target.scope is None:
         (alone,) = target.servers
-        return alone if answers(_login(target, alone, target.access.superuser.password)) else None
+        return alone if answers(_login(target, alone)) else None
     name = patroni_view.leader(target.scope)
     machine = target.scope.machine_of(name) if name else None
     return machine if machine and api(target.scope.members[machine]).leads() else None

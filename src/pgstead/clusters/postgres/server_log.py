@@ -24,20 +24,14 @@ AFTER = re.compile(r"\b(?:DETAIL|HINT):\s+(.*)")
 def why_it_ended(lines: Iterable[str]) -> tuple[str, ...]:
     """Why a server stopped last, in its own words; empty where its log does not say."""
     said = list(lines)
-    ends = [at for at, line in enumerate(said) if _ended(line)]
+    fatal = ((at, found[1]) for at, line in enumerate(said) if (found := END.search(line)))
+    ends = [(at, text) for at, text in fatal if not text.startswith(ROUTINE)]
     if not ends:
         return ()
-    at = ends[-1]
+    at, end = ends[-1]
     before = [found[1] for line in said[max(0, at - 3) : at] if (found := BEFORE.search(line))]
     after = [found[1] for line in said[at + 1 : at + 3] if (found := AFTER.search(line))]
-    end = END.search(said[at])
-    assert end is not None  # noqa: S101 - `_ended` found it
-    return tuple(dict.fromkeys([*before, end[1], *after]))[:SHOWN]
-
-
-def _ended(line: str) -> bool:
-    found = END.search(line)
-    return found is not None and not found[1].startswith(ROUTINE)
+    return tuple(dict.fromkeys([*before, end, *after]))[:SHOWN]
 
 
 def objection_to(lines: Sequence[str], parameter: str) -> str:

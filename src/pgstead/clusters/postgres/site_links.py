@@ -18,6 +18,7 @@ from pgstead.agent.alerts.sites import (
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.clusters.logins import other_site_logins
 from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.errors import ClientError
 from pgstead.membership import OtherSite
@@ -91,15 +92,13 @@ def _not_one_writer(
     scope: PatroniScope, other: OtherSite, file: Path, *, follows: bool
 ) -> Iterator[Finding]:
     """The problem if both sites take writes, or neither, as the other's servers say."""
-    role = scope.access.superuser
 
-    def writes(host: str) -> bool | None:
-        login = Login(host, other.port, role.name, role.password, other.ca)
+    def writes(login: Login) -> bool | None:
         with suppress(ClientError), connect(login) as server:
             return not server.in_recovery()
         return None
 
-    answers = together(writes, {host: host for host in other.hosts})
+    answers = together(writes, other_site_logins(scope.first))
     writer = next((host for host, one in answers.items() if one), None)
     if writer and not follows:
         yield Finding(

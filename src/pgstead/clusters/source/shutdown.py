@@ -138,20 +138,14 @@ class Shutdown:
                 ours = self.here.look().lead
                 return server.rows(_POSITIONS)[0][2] - ours.position if ours else None
 
-            what = f"{self.here.name} to catch up with {host}"
-            wait(
-                is_near,
-                deadline=promotion.CATCH_UP_SECONDS,
-                what=what,
-                progress=promotion.catching_up(lag),
-            )
+            def wait_near() -> None:
+                what = f"{self.here.name} to catch up with {host}"
+                progress = promotion.catching_up(lag)
+                wait(is_near, deadline=promotion.CATCH_UP_SECONDS, what=what, progress=progress)
+
+            wait_near()
             self.here.checkpoint()
-            wait(
-                is_near,
-                deadline=promotion.CATCH_UP_SECONDS,
-                what=what,
-                progress=promotion.catching_up(lag),
-            )
+            wait_near()
 
     def _stop_primary(self, host: str, writes_stop: Callable[[], None]) -> None:
         with source_server.session(self.url, host) as server:

@@ -16,9 +16,10 @@ from functools import partial
 from pgstead import agent
 from pgstead.agent.alerts.finding import NOTICE, UNCHECKED, Finding
 from pgstead.clients.etcd import EtcdClient
-from pgstead.clients.postgres import Login, connect
+from pgstead.clients.postgres import connect
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.groups import status_of
+from pgstead.clusters.logins import superuser_login
 from pgstead.deadline import Question
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, binary, path
@@ -262,9 +263,7 @@ def _running(machine: Machine, haproxy: str | None) -> dict[str, str]:
         with suppress(PgsteadError):
             return {ETCD: EtcdClient([place], member.operator).version()}
     if isinstance(member, StandaloneServer):
-        role = member.access.superuser
-        login = Login(member.address, member.port, role.name, role.password, member.ca)
-        with suppress(PgsteadError), connect(login) as client:
+        with suppress(PgsteadError), connect(superuser_login(member)) as client:
             return {POSTGRESQL: _release(client.version)}
     return {HAPROXY: haproxy} if haproxy else {}
 
