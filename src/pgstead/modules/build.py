@@ -144,7 +144,7 @@ def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Bluep
     timings = cluster_timings(built)
     return Blueprint(
         machines=tuple(one.machine for one in built),
-        outputs={module.key: _outputs(module, resolver) for module in modules},
+        outputs={module.key: resolver.outputs(module) for module in modules},
         warnings=_warnings(
             stack, built, (*joint_cautions(timings), *shared_with_roles(built, context))
         ),
@@ -264,13 +264,13 @@ def _with_etcd_clusters(built: Sequence[Built]) -> Sequence[Built]:
         for one in built
         if isinstance(member := one.machine.membership, EtcdMember)
     }
-    return [replace(one, machine=_with_etcd(one, members)) for one in built]
+    return [_with_etcd(one, members) for one in built]
 
 
-def _with_etcd(one: Built, members: Mapping[str, tuple[str, str]]) -> Machine:
+def _with_etcd(one: Built, members: Mapping[str, tuple[str, str]]) -> Built:
     membership, variables = one.machine.membership, one.variables
     if not isinstance(membership, PatroniMember) or not isinstance(variables, PatroniServer):
-        return one.machine
+        return one
     used = [members[endpoint] for endpoint in variables.etcd.endpoints if endpoint in members]
     clusters = sorted({cluster for cluster, _ in used})
     if len(clusters) > 1:
@@ -279,9 +279,8 @@ def _with_etcd(one: Built, members: Mapping[str, tuple[str, str]]) -> Machine:
             hint="Name the members of one cluster.",
         ).about(f"modules.{one.module.key}.etcd.endpoints")
     if not clusters:
-        return one.machine
-    return replace(
-        one.machine,
+        return one
+    return one.with_machine(
         membership=replace(membership, etcd_cluster=clusters[0]),
         after=tuple(dict.fromkeys(name for _, name in used)),
     )
@@ -300,12 +299,12 @@ def _with_snapshots(built: Sequence[Built], context: Context) -> Sequence[Built]
     access = {one.cluster: one.access for one in members if one.access is not None}
 
     def added(one: Built) -> Built:
-        machine, member, variables = one.machine, one.machine.membership, one.variables
+        member, variables = one.machine.membership, one.variables
         if not isinstance(member, EtcdMember) or member.cluster in used:
             return one
         install = isinstance(variables, EtcdServer) and variables.install_dependencies
         extra = snapshot_software(context, member, access.get(member.cluster), install=install)
-        return replace(one, machine=replace(machine, software=combine(machine.software, extra)))
+        return one.with_software(extra)
 
     return [added(one) for one in built]
 
@@ -339,18 +338,12 @@ def _with_command(stack: Stack, built: Sequence[Built], context: Context) -> Seq
     known = stack.platform.hosts if isinstance(stack.platform, HostsPlatform) else {}
     hosts = {host.address: name for name, host in known.items()}
 
-    def added(one: Built) -> Built:
-        extra = on_call_software(
-            stack.name, one.machine, one.variables, machines, context, hosts=hosts
+    return [
+        one.with_software(
+            on_call_software(stack.name, one.machine, one.variables, machines, context, hosts=hosts)
         )
-        software = combine(one.machine.software, extra)
-        return replace(one, machine=replace(one.machine, software=software))
-
-    return [added(one) for one in built]
-
-
-def _outputs(module: ModuleSource, resolver: Resolver) -> Mapping[str, OutputValue]:
-    return {name: resolver.output(module.key, name) for name in resolver.kind(module).outputs}
+        for one in built
+    ]
 
 
 def _warnings(

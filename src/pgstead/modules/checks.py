@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from pgstead.errors import SpecError
 from pgstead.machine import Command, Machine, Software, path
@@ -11,7 +12,7 @@ from pgstead.membership import EtcdAccess, EtcdMember, LoadBalancer, PatroniMemb
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.etcd_versions import asks_for_login, tells_root_alone
 from pgstead.modules.parts.scripts import DONE, folders
-from pgstead.modules.parts.software import combine, numbers
+from pgstead.modules.parts.software import combine, numbers, version_text
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.registry import Kind
@@ -34,6 +35,13 @@ class Built:
     machine: Machine
     left_out: tuple[str, ...] = ()
     """The agent's tasks for which the machine's user data has no room."""
+
+    def with_machine(self, **changes: Any) -> Built:
+        """The same, with other values for these fields of its machine."""
+        return replace(self, machine=replace(self.machine, **changes))
+
+    def with_software(self, more: Software) -> Built:
+        return self.with_machine(software=combine(self.machine.software, more))
 
 
 def check_names(stack: Stack, named: Iterable[tuple[ModuleSource, str]]) -> None:
@@ -193,13 +201,12 @@ def _checked_patroni(one: Built, releases: Mapping[str, str]) -> Built:
         return one
     elif machine.release is None:
         there = Software(directories=folders(), setup=(_check_on_machine(machine, etcd),))
-        software = combine(machine.software, there)
-        return replace(one, machine=replace(machine, software=software))
+        return one.with_software(there)
     elif numbers(machine.release) < LOGS_IN:
         reasons = _without_login(machine.release, etcd)
     else:
         return one
-    return replace(one, machine=replace(machine, refused=(*machine.refused, *reasons)))
+    return one.with_machine(refused=(*machine.refused, *reasons))
 
 
 def _check_on_machine(machine: Machine, etcd: str) -> Command:
@@ -210,7 +217,7 @@ def _check_on_machine(machine: Machine, etcd: str) -> Command:
     script = render(
         "pgstead.agent",
         "patroni/check-version.sh.j2",
-        least=_text(LOGS_IN),
+        least=version_text(LOGS_IN),
         reason=reason,
         hint=hint,
     ).rstrip()
@@ -218,13 +225,9 @@ def _check_on_machine(machine: Machine, etcd: str) -> Command:
     return Command(name, ("/bin/sh", "-c", script, name, program, path(done)), creates=done)
 
 
-def _text(version: tuple[int, ...]) -> str:
-    return ".".join(map(str, version))
-
-
 def _lists_to_root_alone(etcd: str) -> tuple[str, str]:
     *minor, patch = numbers(etcd)
-    following = _text((*minor, patch + 1))
+    following = version_text((*minor, patch + 1))
     reason = f"etcd {etcd} lists its members to root alone, and Patroni needs the list"
     return reason, f"install etcd {following} or newer"
 

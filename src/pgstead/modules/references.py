@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Any
@@ -41,7 +41,6 @@ class Resolver:
         self._stack = stack
         self._context = context
         self._materials = context.materials
-        self._port_address = context.facts.port_address
         self._values: dict[OutputName, OutputValue] = {}
         self._computing: list[OutputName] = []
         self._reading: TreePath = ()
@@ -91,14 +90,17 @@ class Resolver:
             if name not in outputs:
                 raise UnknownName(f"output of {module.source}", name, outputs)
             with self._no_circle(full_name):
-                self._values[full_name] = outputs[name](_Source(self, module))
+                self._values[full_name] = outputs[name](_Source(self, module, self._context))
         return self._values[full_name]
+
+    def outputs(self, module: ModuleSource) -> dict[str, OutputValue]:
+        return {name: self.output(module.key, name) for name in self.kind(module).outputs}
 
     def address(self, module: ModuleSource) -> str:
         get = partial(self.variable, module)
         wanted = wanted_address(get)
         if wanted is None and (port := existing_port(get)) is not None:
-            wanted = self._port_address(port)
+            wanted = self._context.facts.port_address(port)
         if host := get("host"):
             wanted = self._on_host(module, str(host), wanted)
         is_six = isinstance(wanted, str) and ":" in wanted and is_address(wanted)
@@ -123,20 +125,6 @@ class Resolver:
         if not isinstance(name, str):
             raise self._stack.source.error((*module.path, "name"), "the machine needs a name")
         return name
-
-    def password(self, module: ModuleSource, what: str) -> str:
-        """A password that pgstead makes for the module."""
-        return self._materials.password(f"{module.key}/{what}")
-
-    def client_certificate(
-        self, module: ModuleSource, what: str, common_name: str
-    ) -> KeyPair | None:
-        """A client certificate, issued with the module's own settings for certificates."""
-        variables = self.parsed(module, self.variables(module))
-        if variables.ca is None:
-            return None
-        context = replace(self._context, module=module.key)
-        return issue(context, variables, what, common_name=common_name, client=True)
 
     def _replaced(self, tree: Tree, path: TreePath) -> Any:
         before, self._reading = self._reading, path
@@ -186,26 +174,32 @@ def _other_source(module: ModuleSource) -> str | None:
     return f"modules.{module.key} has the variables of {source}: write `source: {source}`."
 
 
+@dataclass(frozen=True, slots=True)
 class _Source:
     """Implements `outputs.Source`: what a module's outputs are computed from."""
 
-    def __init__(self, resolver: Resolver, module: ModuleSource) -> None:
-        self._resolver = resolver
-        self._module = module
+    resolver: Resolver
+    module: ModuleSource
+    context: Context
 
     @property
     def name(self) -> str:
-        return self._resolver.name(self._module)
+        return self.resolver.name(self.module)
 
     @property
     def address(self) -> str:
-        return self._resolver.address(self._module)
+        return self.resolver.address(self.module)
 
     def get(self, variable: str) -> Any:
-        return self._resolver.variable(self._module, variable)
+        return self.resolver.variable(self.module, variable)
 
     def password(self, what: str) -> str:
-        return self._resolver.password(self._module, what)
+        return self.context.materials.password(f"{self.module.key}/{what}")
 
     def client_certificate(self, what: str, *, common_name: str) -> KeyPair | None:
-        return self._resolver.client_certificate(self._module, what, common_name)
+        """It is issued with the module's own settings for certificates."""
+        variables = self.resolver.parsed(self.module, self.resolver.variables(self.module))
+        if variables.ca is None:
+            return None
+        context = replace(self.context, module=self.module.key)
+        return issue(context, variables, what, common_name=common_name, client=True)

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from pgstead.membership import EtcdMember, PatroniMember
+from pgstead.membership import PatroniMember
 from pgstead.modules.checks import Built
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.patroni_server.timings import server_timings
 from pgstead.modules.patroni_server.variables import PatroniServer
-from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
+from pgstead.modules.postgres_load_balancer.variables import HAProxy, PostgresLoadBalancer
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Client, Etcd, Settings
 from pgstead.timings.table import reads
@@ -41,61 +41,43 @@ def cluster_timings(built: Sequence[Built]) -> tuple[ClusterTimings, ...]:
 
 
 def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> ClusterTimings:
-    first = members[0]
-    assert isinstance(first.variables, PatroniServer)  # noqa: S101 - a PatroniMember's is
-    variables, key = first.variables, first.module.key
+    variables, key = members[0].variables, members[0].module.key
+    assert isinstance(variables, PatroniServer)  # noqa: S101 - a PatroniMember's is
     has_room = not any("failover" in one.left_out for one in members)
-    given = (one.machine.membership for one in members)
-    never_leading = sum(isinstance(one, PatroniMember) and one.never_leads for one in given)
-    found = ClusterTimings(
-        scope,
-        Settings(
-            patroni=variables.patroni.timings,
-            replication=variables.patroni.replication(len(members), never_leading),
-            server=server_timings(variables.postgres),
-            client=Client(**reads("client", variables.postgres.client, module=True)),
-            agent=replace(variables.agent_timings, has_room=has_room),
-        ),
-        dict.fromkeys(("agent", "patroni", "replication", "server", "client"), key),
+    given = [m for one in members if isinstance(m := one.machine.membership, PatroniMember)]
+    never_leading = sum(member.never_leads for member in given)
+    settings = Settings(
+        patroni=variables.patroni.timings,
+        replication=variables.patroni.replication(len(members), never_leading),
+        server=server_timings(variables.postgres),
+        client=Client(**reads("client", variables.postgres.client, module=True)),
+        agent=replace(variables.agent_timings, has_room=has_room),
     )
-    addresses = {one.machine.address for one in members}
-    return _with_balancer(_with_etcd(found, first, built), addresses, built)
+    modules = dict.fromkeys(("agent", "patroni", "replication", "server", "client"), key)
+    etcds = [
+        (one.module.key, one.variables.etcd)
+        for one in built
+        if isinstance(one.variables, EtcdServer)
+        and one.variables.cluster.initial_token == given[0].etcd_cluster
+    ]
+    if etcds:
+        modules["etcd"], etcd = etcds[0]
+        part = Etcd(members=len(etcds), **reads("etcd", etcd, module=True))
+        settings = replace(settings, etcd=part)
+    if balancer := _balancer({one.machine.address for one in members}, built):
+        modules["balancer"], haproxy = balancer
+        settings = replace(settings, balancer=haproxy.timings)
+    return ClusterTimings(scope, settings, modules)
 
 
-def _with_etcd(found: ClusterTimings, member: Built, built: Iterable[Built]) -> ClusterTimings:
-    patroni = member.machine.membership
-    wanted = patroni.etcd_cluster if isinstance(patroni, PatroniMember) else None
-    etcds = [one for one in built if _etcd_cluster(one) == wanted is not None]
-    if not etcds:
-        return found
-    variables = etcds[0].variables
-    assert isinstance(variables, EtcdServer)  # noqa: S101 - an EtcdMember's are
-    part = Etcd(members=len(etcds), **reads("etcd", variables.etcd, module=True))
-    return _with(found, replace(found.settings, etcd=part), "etcd", etcds[0])
-
-
-def _etcd_cluster(one: Built) -> str | None:
-    membership = one.machine.membership
-    return membership.cluster if isinstance(membership, EtcdMember) else None
-
-
-def _with_balancer(
-    found: ClusterTimings, addresses: set[str], built: Sequence[Built]
-) -> ClusterTimings:
+def _balancer(addresses: set[str], built: Sequence[Built]) -> tuple[str, HAProxy] | None:
     """The first load balancer in front of these members, or one that finds them by a name."""
     for one in built:
-        if not isinstance(one.variables, PostgresLoadBalancer):
-            continue
-        haproxy = one.variables.haproxy
-        if haproxy.postgres_domain or addresses & {member.ip for member in haproxy.members}:
-            part = haproxy.timings
-            return _with(found, replace(found.settings, balancer=part), "balancer", one)
-    return found
-
-
-def _with(found: ClusterTimings, settings: Settings, part: str, one: Built) -> ClusterTimings:
-    modules = {**found.modules, part: one.module.key}
-    return replace(found, settings=settings, modules=modules)
+        if isinstance(one.variables, PostgresLoadBalancer):
+            haproxy = one.variables.haproxy
+            if haproxy.postgres_domain or addresses & {member.ip for member in haproxy.members}:
+                return one.module.key, haproxy
+    return None
 
 
 def joint_cautions(clusters: Iterable[ClusterTimings]) -> Iterator[tuple[str, str]]:

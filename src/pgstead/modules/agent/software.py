@@ -36,7 +36,7 @@ from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import AGENT_NOTES, FOLDER, folders, python
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, secret_file
 from pgstead.modules.patroni_server import machine as patroni
 from pgstead.modules.patroni_server.credentials import credentials
 from pgstead.modules.patroni_server.variables import PatroniServer
@@ -160,9 +160,7 @@ def hook_settings(site: Site) -> Software:
             if role.name == POOLER:
                 settings["pooler_password"] = role.password
     text = json.dumps(settings, indent=1) + "\n"
-    reloaded = OnChange.RELOAD
-    file = File(patroni.HOOK_SETTINGS, text, 0o600, "postgres", secret=True, on_change=reloaded)
-    return Software(files=(file,))
+    return Software(files=(secret_file(patroni.HOOK_SETTINGS, text, "postgres"),))
 
 
 def _member_settings(site: Site) -> dict[str, object]:

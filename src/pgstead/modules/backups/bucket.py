@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from urllib.parse import quote
 
 from pgstead.errors import SpecError
-from pgstead.machine import File, OnChange, path
+from pgstead.machine import File, path
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.software import secret_file
 from pgstead.spec.backup import S3
 
 
@@ -32,13 +33,9 @@ def curl_files(s3: S3, place: str, *, owner: str, key: str = "backup.repository"
     if s3.token is not None:
         lines.append(f"header = {_quoted(f'x-amz-security-token: {reveal(s3.token)}')}")
     text = "\n".join(["silent", "show-error", "globoff", *lines, ""])
-    yield _secret(place, text, owner)
+    yield secret_file(place, text, owner)
     if s3.ca_certificate:
-        yield _secret(authority, s3.ca_certificate, owner)
-
-
-def _secret(place: str, text: str, owner: str) -> File:
-    return File(place, text, mode=0o600, owner=owner, secret=True, on_change=OnChange.RELOAD)
+        yield secret_file(authority, s3.ca_certificate, owner)
 
 
 def _quoted(value: str) -> str:

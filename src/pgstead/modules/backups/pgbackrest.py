@@ -36,7 +36,7 @@ from pgstead.modules.parts.scripts import (
     step,
     word,
 )
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, secret_file
 from pgstead.render import render
 from pgstead.spec.backup import S3, Repository, Sftp, repository_key, seconds
 from pgstead.spec.machines import PackageSource
@@ -238,20 +238,16 @@ def _configuration(context: Context, server: Server, name: str, backups: Backups
         locks=path(folder_for(name, _LOCKS)),
         logs=path(folder_for(name, _LOGS)),
     )
-    yield _file(configuration_of(name), text)
+    yield secret_file(configuration_of(name), text, "postgres")
     if s3 and s3.ca_certificate:
-        yield _file(f"{folder}/{_AUTHORITY}", s3.ca_certificate)
+        yield secret_file(f"{folder}/{_AUTHORITY}", s3.ca_certificate, "postgres")
     if sftp:
         yield from ssh.sftp_files(sftp, folder, owner="postgres")
 
 
-def _file(place: str, text: str) -> File:
-    return File(place, text, mode=0o600, owner="postgres", secret=True, on_change=OnChange.RELOAD)
-
-
 def passfile(place: str, server: Server) -> File:
     """The password of its superuser, as libpq reads it."""
-    return _file(place, passfile_line(server.superuser, server.password))
+    return secret_file(place, passfile_line(server.superuser, server.password), "postgres")
 
 
 def _s3(s3: S3, folder: str = SETTINGS) -> Iterator[tuple[str, str]]:

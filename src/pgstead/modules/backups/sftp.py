@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pgstead.agent.backups.storage import SSH_OPTIONS
-from pgstead.machine import File, OnChange, path
+from pgstead.machine import File, path
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.software import secret_file
 from pgstead.spec.backup import SSH_PORT, Sftp
 
 CONFIGURATION, KEY, HOSTS = "sftp", "sftp-key", "sftp-hosts"
@@ -15,8 +16,7 @@ CONFIGURATION, KEY, HOSTS = "sftp", "sftp-key", "sftp-hosts"
 def sftp_files(sftp: Sftp, folder: str, *, owner: str) -> Iterator[File]:
     """What a machine needs in that folder to log in."""
     for name, text in sftp_texts(sftp, path(folder)).items():
-        place = f"{folder}/{name}"
-        yield File(place, text, mode=0o600, owner=owner, secret=True, on_change=OnChange.RELOAD)
+        yield secret_file(f"{folder}/{name}", text, owner)
 
 
 def sftp_texts(sftp: Sftp, folder: str) -> dict[str, str]:

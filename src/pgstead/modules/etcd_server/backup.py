@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from pgstead.agent.backups.repository_names import SECOND
 from pgstead.connection import host_port
-from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
+from pgstead.machine import Directory, File, Package, Service, Software, path
 from pgstead.membership import EtcdAccess, EtcdMember, administrator
 from pgstead.modules.backups import sftp as ssh
 from pgstead.modules.backups.bucket import address, curl_files, listing
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.etcd_server.machine import DATA, TLS
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, secret_file
 from pgstead.spec.backup import MINUTE, repository_key, seconds
 
 _PROGRAM = "etcd-backup"
@@ -114,5 +114,4 @@ def _place(backups: Backups, cluster: str) -> str:
 
 
 def _secret(name: str, text: str) -> File:
-    place = f"{CONFIGURATION}/{name}"
-    return File(place, text, mode=0o600, owner="etcd", secret=True, on_change=OnChange.RELOAD)
+    return secret_file(f"{CONFIGURATION}/{name}", text, "etcd")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -53,8 +53,6 @@ from pgstead.render import render
 CONFIGURATION = "/etc/etcd/conf.yml"
 TLS = "/etc/etcd/tls"
 DATA = "/var/lib/etcd"
-CLIENT_PORT = ETCD_PORT
-PEER_PORT = ETCD_PEER_PORT
 
 STAGGER = 0.08
 """Seconds between the starts of members. If all start at once, each connects to ports that are open
@@ -201,7 +199,7 @@ def _service(program: str) -> Service:
         name="etcd",
         command=(program, "--config-file", path(CONFIGURATION)),
         user="etcd",
-        ready=Probe(CLIENT_PORT),
+        ready=Probe(ETCD_PORT),
         stagger=STAGGER,
     )
 
@@ -209,9 +207,9 @@ def _service(program: str) -> Service:
 def _configuration(variables: EtcdServer, context: Context, address: str) -> str:
     cluster = variables.cluster
     facts = context.facts
-    listen = [_url(one, CLIENT_PORT) for one in facts.listen_addresses(address)]
+    listen = [_url(one, ETCD_PORT) for one in facts.listen_addresses(address)]
     if context.facts.alone:
-        listen.append(f"https://127.0.0.1:{CLIENT_PORT}")
+        listen.append(f"https://127.0.0.1:{ETCD_PORT}")
     # The file names the clients' authority only if they need a certificate: with one, etcd
     # asks for it whatever client-cert-auth says (ServerConfig of 3.4 and 3.5's transport).
     return render(
@@ -219,8 +217,8 @@ def _configuration(variables: EtcdServer, context: Context, address: str) -> str
         "conf.yml.j2",
         name=variables.name,
         data=path(DATA),
-        client_url=_url(facts.peer_address(address), CLIENT_PORT),
-        peer_url=_url(facts.peer_address(address), PEER_PORT),
+        client_url=_url(facts.peer_address(address), ETCD_PORT),
+        peer_url=_url(facts.peer_address(address), ETCD_PEER_PORT),
         listen_client_urls=listen,
         initial_cluster=_initial_cluster(variables, context, address),
         token=cluster.initial_token,
@@ -246,7 +244,7 @@ def _initial_cluster(variables: EtcdServer, context: Context, address: str) -> s
     members = {member.name: member.ip for member in variables.cluster.initial_members}
     members[variables.name] = address
     peer = context.facts.peer_address
-    return ",".join(f"{name}={_url(peer(ip), PEER_PORT)}" for name, ip in members.items())
+    return ",".join(f"{name}={_url(peer(ip), ETCD_PEER_PORT)}" for name, ip in members.items())
 
 
 def _membership(variables: EtcdServer, context: Context, address: str, pair: KeyPair) -> EtcdMember:
@@ -259,8 +257,6 @@ def _membership(variables: EtcdServer, context: Context, address: str, pair: Key
         name=variables.name,
         address=address,
         operator=tls,
-        client_port=CLIENT_PORT,
-        peer_port=PEER_PORT,
         access=_access(variables, context),
         control=_program(variables, context, "etcdctl"),
         private_address=context.facts.private_address(address),
@@ -294,25 +290,15 @@ LARGEST_QUOTA = 8 * 1024**3
 NOT_LOCAL = ("etcd_download", "etcd_version", "fluentbit", "fluentbit_dynamic_config")
 
 
-def cautions(variables: EtcdServer, context: Context) -> tuple[str, ...]:
+def cautions(variables: EtcdServer, context: Context) -> Iterator[str]:
     """Warnings about these variables, in whole sentences."""
-    return (
-        *lifetime_cautions(variables),
-        *_quota(variables),
-        *without_effect(variables, context, *NOT_LOCAL),
-    )
-
-
-def _quota(variables: EtcdServer) -> tuple[str, ...]:
-    quota = variables.etcd.space_quota
-    if quota <= LARGEST_QUOTA:
-        return ()
-    return (
-        (
+    yield from lifetime_cautions(variables)
+    if (quota := variables.etcd.space_quota) > LARGEST_QUOTA:
+        yield (
             f"etcd.space_quota {quota} is more than 8 GiB: etcd keeps its data in memory,"
             " and members with more take long to start."
-        ),
-    )
+        )
+    yield from without_effect(variables, context, *NOT_LOCAL)
 
 
 def outputs_of_a_member(bootstraps: Callable[[Source], bool]) -> Mapping[str, Output]:
@@ -330,7 +316,7 @@ def outputs_of_a_member(bootstraps: Callable[[Source], bool]) -> Mapping[str, Ou
         return output
 
     return {
-        "endpoint": endpoint(CLIENT_PORT),
+        "endpoint": endpoint(ETCD_PORT),
         "root_ca_certificate": of_root(lambda pair: pair.ca),
         "root_certificate": of_root(lambda pair: pair.certificate),
         "root_key": of_root(lambda pair: pair.key, secret=True),

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Self
 
 from pydantic import Field, model_validator
 
-from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path, unit_of
+from pgstead.machine import Directory, File, OnChange, Service, Software, path, unit_of
 from pgstead.modules.base import Context
 from pgstead.modules.logs.fluentbit_dynamic import (
     BUFFER_LIMIT,
@@ -21,11 +20,16 @@ from pgstead.modules.logs.fluentbit_dynamic import (
     EtcdStore,
     dynamic_software,
 )
-from pgstead.modules.logs.forward import FieldNames, Forward, log_service, require_forward
+from pgstead.modules.logs.forward import (
+    FieldNames,
+    Forward,
+    installation,
+    log_service,
+    require_forward,
+)
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
 from pgstead.modules.parts.model import problem, reveal
-from pgstead.modules.parts.scripts import folders, script, step
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec import Line, Model
@@ -146,7 +150,7 @@ def fluentbit_software(
     logs = variables.tag, service
     exporter = variables.node_exporter_tag, NODE_EXPORTER
     return combine(
-        _program() if install else Software(),
+        installation(NAME, PROGRAM, ("ca-certificates", "curl", "gpg")) if install else Software(),
         Software(
             directories=(
                 Directory("/etc/fluent-bit", mode=0o755),
@@ -158,16 +162,6 @@ def fluentbit_software(
         ),
         dynamic_software(context, dynamic, install=install),
         Software(services=(_service(),)),
-    )
-
-
-def _program() -> Software:
-    install = step("install-fluent-bit", creates=PROGRAM)
-    return Software(
-        packages=tuple(Package(name) for name in ("ca-certificates", "curl", "gpg")),
-        directories=folders(),
-        files=(script("logs/install-fluent-bit.sh.j2", program=path(PROGRAM)),),
-        setup=(replace(install, trial=(path(PROGRAM), "--version")),),
     )
 
 

@@ -9,13 +9,14 @@ from typing import Literal, Self
 from pydantic import Field, model_validator
 
 from pgstead.agent.common.urls import parse_url
-from pgstead.machine import Command, Directory, File, OnChange, Package, Software, path
+from pgstead.machine import Command, Directory, File, Package, Software, path
 from pgstead.modules.base import Context
 from pgstead.modules.logs.forward import log_service
 from pgstead.modules.parts.model import Many, MaybeLine, problem, reveal
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import folders
+from pgstead.modules.parts.software import secret_file
 from pgstead.spec import Line, Model, Secret
 
 PROGRAM = "/opt/fluent-bit/bin/fluent-bit"
@@ -236,15 +237,7 @@ def _settings(variables: DynamicConfiguration) -> tuple[File, ...]:
     }
     texts["settings.json"] = json.dumps(settings, indent=2) + "\n"
     return tuple(
-        File(
-            f"{SOURCE}/{name}",
-            text,
-            mode=0o600,
-            secret=True,
-            on_change=OnChange.RELOAD,
-            service=NAME,
-        )
-        for name, text in texts.items()
+        secret_file(f"{SOURCE}/{name}", text, service=NAME) for name, text in texts.items()
     )
 
 

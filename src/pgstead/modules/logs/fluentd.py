@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import re
-from dataclasses import replace
 from typing import Self
 
 from pydantic import Field, model_validator
 
-from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path, unit_of
+from pgstead.machine import Directory, File, Service, Software, path, unit_of
 from pgstead.modules.base import Context
-from pgstead.modules.logs.forward import FieldNames, Forward, log_service, require_forward
+from pgstead.modules.logs.forward import (
+    FieldNames,
+    Forward,
+    installation,
+    log_service,
+    require_forward,
+)
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
 from pgstead.modules.parts.model import problem, reveal
-from pgstead.modules.parts.scripts import folders, script, step
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, secret_file
 from pgstead.render import render
 from pgstead.spec import Line, Model
 
+NAME = "fluentd"
 FOLDER = "/etc/fluentd"
 FILE = f"{FOLDER}/fluent.conf"
 POSITIONS = "/var/lib/fluentd"
@@ -63,7 +68,8 @@ class Fluentd(Model):
     @model_validator(mode="after")
     def _can_forward(self) -> Self:
         if self.enabled:
-            _require_tags(self.load_balancer_tag, self.node_exporter_tag)
+            if not (self.load_balancer_tag and self.node_exporter_tag):
+                raise ValueError("logs need a tag each")
             require_forward(self.forward, "forward")
         return self
 
@@ -84,20 +90,7 @@ def fluentd_software(
         ),
         services=(_service(),),
     )
-    return combine(_program() if install else Software(), owned)
-
-
-NAME = "fluentd"
-
-
-def _program() -> Software:
-    install = step("install-fluentd", creates=PROGRAM)
-    return Software(
-        packages=tuple(Package(name) for name in PACKAGES),
-        directories=folders(),
-        files=(script("logs/install-fluentd.sh.j2", program=path(PROGRAM)),),
-        setup=(replace(install, trial=(path(PROGRAM), "--version")),),
-    )
+    return combine(installation(NAME, PROGRAM, PACKAGES) if install else Software(), owned)
 
 
 def _configuration(variables: Fluentd, machine: str, service: str) -> File:
@@ -118,7 +111,7 @@ def _configuration(variables: Fluentd, machine: str, service: str) -> File:
         ca=path(f"{FOLDER}/forward-ca.crt"),
         buffer=variables.buffer.custom_value.strip() if variables.buffer.customized else "",
     )
-    return File(FILE, text, mode=0o600, secret=True, on_change=OnChange.RELOAD, service=NAME)
+    return secret_file(FILE, text, service=NAME)
 
 
 def _service() -> Service:
@@ -126,11 +119,6 @@ def _service() -> Service:
     command = (path(PROGRAM), "--config", path(FILE), "--no-supervisor")
     # A custom buffer in memory holds up to 512 MiB by default.
     return log_service(NAME, command, memory=1024, stop_seconds=30)
-
-
-def _require_tags(*tags: str) -> None:
-    if not all(tags):
-        raise ValueError("logs need a tag each")
 
 
 def quoted(value: object) -> str:

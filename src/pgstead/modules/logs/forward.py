@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import replace
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from pgstead.machine import OnChange, Service
+from pgstead.machine import OnChange, Package, Service, Software, path
 from pgstead.modules.parts.model import MaybeLine, problem, reveal
+from pgstead.modules.parts.scripts import folders, script, step
 from pgstead.spec import Line, Model, Secret
 from pgstead.spec.models import is_address
 
@@ -78,6 +81,17 @@ def require_forward(forward: Forward, *place: str) -> None:
     """Raise `ValueError` if something is missing; `place` is the path of these variables."""
     if lacking := forward.lacking:
         raise problem("is required where logs are forwarded", *place, lacking[0])
+
+
+def installation(name: str, program: str, packages: Iterable[str]) -> Software:
+    """The script that installs a forwarder as `program`, and the packages that it needs."""
+    install = step(f"install-{name}", creates=program)
+    return Software(
+        packages=tuple(map(Package, packages)),
+        directories=folders(),
+        files=(script(f"logs/install-{name}.sh.j2", program=path(program)),),
+        setup=(replace(install, trial=(path(program), "--version")),),
+    )
 
 
 def log_service(name: str, command: tuple[str, ...], *, memory: int, stop_seconds: int) -> Service:

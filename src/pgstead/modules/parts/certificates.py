@@ -164,18 +164,20 @@ def tls_files(
     )
 
 
-def lifetime_cautions(variables: Issuing) -> tuple[str, ...]:
+def lifetime_cautions(variables: Issuing) -> Iterator[str]:
     """A warning about certificates that are valid for too long."""
-    if variables.ca is None or variables.certificate_validity_period <= LONG:
-        return ()
-    years = variables.certificate_validity_period // YEAR
-    return (
-        (
-            f"certificate_validity_period is {years} years: a stolen key stays good for as long."
+    if variables.ca is not None:
+        yield from too_long("certificate_validity_period", variables.certificate_validity_period)
+
+
+def too_long(variable: str, hours: int) -> Iterator[str]:
+    """A warning if that variable lets certificates be valid for too many hours."""
+    if hours > LONG:
+        yield (
+            f"{variable} is {hours // YEAR} years: a stolen key stays good for as long."
             f" {LIFETIME_HOURS} (four years) is enough, since `up` renews certificates without a"
             " restart."
-        ),
-    )
+        )
 
 
 def identity(context: Context, ca: str | SigningAuthority) -> str:

@@ -16,6 +16,7 @@ from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, OnChange, Package, Software, path
 from pgstead.modules.parts.model import MaybeLine, problem, reveal
 from pgstead.modules.parts.scripts import DONE, call, folders, script
+from pgstead.modules.parts.software import secret_file
 from pgstead.spec import Line, Model, Secret
 
 # If the kernel has AppArmor, docker needs its programs to start a container.
@@ -133,8 +134,8 @@ class Container:
     runtime: Runtime
     mounts: Mapping[str, str]
     environment: Mapping[str, str]
+    registry: ContainerRegistry
     environment_file: str | None = None
-    registry: ContainerRegistry | None = None
 
 
 def container_software(
@@ -156,9 +157,9 @@ def container_software(
         podman=container.runtime == "podman",
         path=path,
         pulled=pulled,
-        credentials=CREDENTIALS if _has_credentials(container) else None,
+        credentials=CREDENTIALS if container.registry.username else None,
         credentials_folder=FOLDER,
-        plain_http=not (container.registry or ContainerRegistry()).encrypted,
+        plain_http=not container.registry.encrypted,
         stops=STOPS,
         tells=TELLS,
         **values,
@@ -206,24 +207,20 @@ def _script(name: str) -> str:
     return f"{name}-container"
 
 
-def _has_credentials(container: Container) -> bool:
-    return container.registry is not None and bool(container.registry.username)
-
-
 def _credentials(container: Container) -> tuple[File, ...]:
     registry = container.registry
-    if registry is None or registry.login is None:
+    if registry.login is None:
         return ()
     places = (HUB, HUB_LOGIN) if registry.host in HUBS else (registry.host,)
     auths = {place: {"auth": reveal(registry.login)} for place in places}
     text = json.dumps({"auths": auths}, indent=2) + "\n"
     # Only read when an image is pulled, so that a change disturbs nothing.
-    return (File(CREDENTIALS, text, mode=0o600, secret=True, on_change=OnChange.RELOAD),)
+    return (secret_file(CREDENTIALS, text),)
 
 
 def _authority(container: Container) -> tuple[File, ...]:
     registry = container.registry
-    if registry is None or not registry.ca_certificate:
+    if not registry.ca_certificate:
         return ()
     place = f"{AUTHORITIES[container.runtime]}/{registry.host}/ca.crt"
     text = registry.ca_certificate.rstrip() + "\n"

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from pgstead.membership import EtcdMember
 from pgstead.modules.base import Context
-from pgstead.modules.parts.software import numbers
+from pgstead.modules.parts.software import numbers, version_text
 
 _VERSION = re.compile(r"(?<![\d.])v?(\d+)\.(\d+)(?:\.\d+)?")
 
@@ -87,11 +87,11 @@ def _too_early(
     runs = _runs(context, member)
     if numbers(runs or "") >= before.required or (runs is None and wanted in known):
         return ()  # an upgrade that was allowed may be under way
-    former = _text(before.advised[:2])
+    former = version_text(before.advised[:2])
     last = runs or f"an unknown release of {former}"
     return (
         f"etcd {wanted} cannot follow {last}: {before.otherwise}",
-        f"run etcd {_text(before.advised)} or a newer {former} first, with one `up`",
+        f"run etcd {version_text(before.advised)} or a newer {former} first, with one `up`",
     )
 
 
@@ -104,7 +104,7 @@ def next_minor_cautions(
     runs = None if before is None else _runs(context, member)
     if before is None or runs is None or not before.required <= numbers(runs) < before.advised:
         return ()
-    advised = _text(before.advised)
+    advised = version_text(before.advised)
     return (f"etcd's manual asks for {advised} or newer before {wanted}, and {runs} runs.",)
 
 
@@ -120,27 +120,19 @@ def _runs(context: Context, member: EtcdMember) -> str | None:
     return context.etcd_release(member) or kept
 
 
-def _text(version: tuple[int, ...]) -> str:
-    return ".".join(map(str, version))
-
-
 def _data(
     context: Context, member: EtcdMember, known: tuple[Minor, ...], wanted: Minor | None
 ) -> tuple[Minor, ...]:
     """The versions that the data may have; a member is asked where anything depends on it."""
     if wanted is None or known == (wanted,):
         return known
-    return _asked(context, member) or known
+    said = minor_of(context.etcd_version(member))
+    return known if said is None else (said,)
 
 
 def _kept(text: str | None) -> tuple[Minor, ...]:
     """The versions that the data may have: two, as long as an upgrade may be under way."""
     return tuple(one for one in map(minor_of, (text or "").split()) if one is not None)
-
-
-def _asked(context: Context, member: EtcdMember) -> tuple[Minor, ...]:
-    said = minor_of(context.etcd_version(member))
-    return () if said is None else (said,)
 
 
 def _words(wanted: Minor, data: Minor, *, sure: bool) -> tuple[str, str]:

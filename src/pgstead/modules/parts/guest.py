@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Self
 
 from pydantic import Field, model_validator
@@ -182,6 +183,7 @@ def guest(
         return Guest()
     if context.facts.shares_host:
         return Guest(install=variables.install_dependencies)
+    volume_id, size = variables.own_data_disk
     return Guest(
         size=Size(variables.vcpus, variables.memory),
         os_disk=Disk(
@@ -191,7 +193,7 @@ def guest(
             size=variables.os_size,
             pool=variables.pool,
         ),
-        data_disk=None if data is None else _data_disk(variables, data),
+        data_disk=data and replace(data, volume_id=volume_id, size=size, pool=variables.pool),
         nics=nics_of(variables, address),
         admin=_admin(variables),
         seed_pool=variables.cloud_init_volume_pool,
@@ -233,19 +235,6 @@ def _idle(facts: Facts, others: Collection[str]) -> tuple[set[str], str]:
         interfaces = {*Interfaces.model_fields} - {*CloudServer.model_fields} - used
         return interfaces | {*_ON_LIBVIRT_ONLY}, "in a cloud, use flavor, network_port and image"
     return set(), ""
-
-
-def _data_disk(variables: MachineVariables, data: Disk) -> Disk:
-    volume_id, size = variables.own_data_disk
-    return Disk(
-        "data",
-        volume_id=volume_id,
-        size=size,
-        pool=variables.pool,
-        mount=data.mount,
-        owner=data.owner,
-        mode=data.mode,
-    )
 
 
 def _admin(variables: MachineVariables) -> Admin:

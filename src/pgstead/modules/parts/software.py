@@ -1,8 +1,8 @@
-"""Combine software, and compare versions."""
+"""Parts of a machine's software, their combination, and versions."""
 
 from __future__ import annotations
 
-from pgstead.machine import Software
+from pgstead.machine import File, OnChange, Software
 
 
 def combine(*parts: Software) -> Software:
@@ -17,7 +17,17 @@ def combine(*parts: Software) -> Software:
     )
 
 
+def secret_file(place: str, text: str, owner: str = "root", service: str | None = None) -> File:
+    """A file that only its owner reads. A change needs no more than a reload of `service`."""
+    return File(place, text, 0o600, owner, secret=True, on_change=OnChange.RELOAD, service=service)
+
+
 def numbers(version: str) -> tuple[int, ...]:
     """The numbers of a version: `v3.4.15` has 3, 4 and 15."""
     parts = version.lstrip("v").split("-")[0].split("+")[0].split(".")
     return tuple(int(part) for part in parts if part.isdigit())
+
+
+def version_text(version: tuple[int, ...]) -> str:
+    """The reverse of `numbers`."""
+    return ".".join(map(str, version))

@@ -90,7 +90,7 @@ def pooler_software(
     allow_from: Sequence[str],
     user: str,
     install: bool,
-    context: Context | None = None,
+    context: Context,
     has_psql: bool = False,
     console_from: Sequence[str] = ANYWHERE,
     waiting_port: int | None = None,
@@ -100,7 +100,7 @@ def pooler_software(
     `has_psql` tells that the machine has PostgreSQL's programs anyway. At `waiting_port` of the
     server's address, new connections wait while there is no leader.
     """
-    local = context is not None and context.facts.shares_kernel
+    local = context.facts.shares_kernel
     address, port = server
     texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     text = render(
@@ -116,8 +116,8 @@ def pooler_software(
         rules=path(RULES) if allow_from else "",
         tls=path(TLS),
         version=path(VERSION),
-        quiet=not (context and context.unreachable),  # not worth replacing a machine for
-        tuned=bool(context and context.tuned),
+        quiet=not context.unreachable,  # not worth replacing a machine for
+        tuned=context.tuned,
     )
     supervisor = _supervisor(context)
     start = script(
@@ -186,7 +186,7 @@ def pooler_software(
             ),
         ),
     )
-    if context and install and not local and pooler.package_source == "postgresql":
+    if install and not local and pooler.package_source == "postgresql":
         # It replaces the distribution's package, whose own service is switched off by then.
         newer = from_postgresql(context, (Package("pgbouncer"),), name=FROM_POSTGRESQL)
         return combine(software, newer)
@@ -203,9 +203,9 @@ def pooler_cautions(pooler: Pooler | None) -> Iterator[str]:
         )
 
 
-def _supervisor(context: Context | None) -> str:
+def _supervisor(context: Context) -> str:
     """The command that runs it; none where a changed file would replace the machine."""
-    if context is None or context.unreachable:
+    if context.unreachable:
         return ""
     return shlex.join((python(context.facts), "-IS", *map(path, (SUPERVISOR, RUN, *START_FILES))))
 

@@ -9,7 +9,6 @@ from itertools import count
 
 from pgstead.agent.pooler.supervisor import LOGIN_SECONDS
 from pgstead.certificates import KeyPair
-from pgstead.certificates.types import LIFETIME_HOURS
 from pgstead.connection import as_network, bracketed, host_port
 from pgstead.machine import (
     Directory,
@@ -39,14 +38,13 @@ from pgstead.modules.base import Context
 from pgstead.modules.logs.fluentd import fluentd_software
 from pgstead.modules.outputs import Output, OutputValue, Source
 from pgstead.modules.parts.certificates import (
-    LONG,
-    YEAR,
     SigningAuthority,
     has_internal,
     issue,
     lifetime_cautions,
     operator,
     tls_files,
+    too_long,
 )
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.containers import (
@@ -130,7 +128,7 @@ def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
         address=address,
         software=software,
         membership=_membership(variables, address, certificates.operator),
-        warnings=cautions(variables, context),
+        warnings=tuple(cautions(variables, context)),
         guest=guest(variables, context, address),
     )
 
@@ -193,14 +191,7 @@ def _haproxy(
         "patroni-client.pem": _joined(client),
         "server.pem": _joined(server),
     }
-    configuration = File(
-        CONFIGURATION,
-        _configuration(variables, context, address, path(f"{TLS}/{certificates.internal}")),
-        mode=0o640,
-        owner="haproxy",
-        on_change=OnChange.RELOAD,
-        service="haproxy",
-    )
+    internal = path(f"{TLS}/{certificates.internal}")
     return Software(
         users=(User("haproxy"),),
         directories=(
@@ -209,7 +200,7 @@ def _haproxy(
             Directory(RUN, mode=0o755, owner="haproxy"),
         ),
         files=(
-            configuration,
+            _file(CONFIGURATION, _configuration(variables, context, address, internal)),
             _reload(variables, context),
             *_readers(variables.haproxy, context),
             *_pooler_script(variables, context),
@@ -236,9 +227,8 @@ def _steady_port(variables: PostgresLoadBalancer, context: Context) -> int:
 def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
     """A Lua script for what HAProxy itself does not keep across a reload, and that closes ports."""
     haproxy = variables.haproxy
-    text = render(
-        "pgstead.agent",
-        "load_balancer/reload.lua.j2",
+    return _lua(
+        RELOAD,
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         checked=_checked_backend(haproxy),
@@ -247,7 +237,6 @@ def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
         read_only=haproxy.read_only,
         handover=bool(_leader(haproxy, context)),
     )
-    return _lua(RELOAD, text)
 
 
 def _pooler_way(variables: PostgresLoadBalancer, context: Context) -> int | None:
@@ -265,8 +254,8 @@ def _pooler_script(variables: PostgresLoadBalancer, context: Context) -> tuple[F
     """A Lua script that holds the pooler's new connections until a leader answers."""
     if _pooler_way(variables, context) is None:
         return ()
-    values = {"checked": _checked_backend(variables.haproxy), "socket": path(POOLER_SOCKET)}
-    return (_lua(POOLER_SCRIPT, render("pgstead.agent", "load_balancer/pooler.lua.j2", **values)),)
+    checked = _checked_backend(variables.haproxy)
+    return (_lua(POOLER_SCRIPT, checked=checked, socket=path(POOLER_SOCKET)),)
 
 
 def _checked_backend(haproxy: HAProxy) -> str:
@@ -277,13 +266,13 @@ def _readers(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
     """A Lua script by which pgstead drains a standby."""
     if not haproxy.read_only.enabled or context.unreachable:  # not worth replacing a machine for
         return ()
-    text = render(
-        "pgstead.agent",
-        "load_balancer/readers.lua.j2",
-        checked="read_only_checks" if haproxy.members else "read_only",
-        fallback=haproxy.read_only.fallback == "primary",
+    return (
+        _lua(
+            READERS,
+            checked="read_only_checks" if haproxy.members else "read_only",
+            fallback=haproxy.read_only.fallback == "primary",
+        ),
     )
-    return (_lua(READERS, text),)
 
 
 def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
@@ -291,38 +280,37 @@ def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
     length = grace(haproxy.timings)
     if not length or context.unreachable:  # not worth replacing a machine for
         return ()
-    text = render(
-        "pgstead.agent",
-        "load_balancer/grace.lua.j2",
-        backend=_checked_backend(haproxy),
-        grace=length,
-        answer=POSTGRES_ANSWER,
-    )
-    return (_lua(GRACE, text),)
+    return (_lua(GRACE, backend=_checked_backend(haproxy), grace=length, answer=POSTGRES_ANSWER),)
 
 
 def _route(context: Context) -> tuple[File, ...]:
     """A Lua script that leaves a leader which is out of reach to the other load balancers."""
     if context.balancers == 1:
         return ()
-    return (_lua(ROUTE, render("pgstead.agent", "load_balancer/route.lua.j2")),)
+    return (_lua(ROUTE),)
 
 
 def _leader(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
     """A Lua script by which a handover holds new writers, and then names the new leader."""
     if context.unreachable or not haproxy.statistics.enabled:
         return ()
-    text = render(
-        "pgstead.agent",
-        "load_balancer/leader.lua.j2",
-        socket=path(HANDOVER_SOCKET),
-        checked=_checked_backend(haproxy),
-        longest=PAUSE_SECONDS,
+    return (
+        _lua(
+            LEADER,
+            socket=path(HANDOVER_SOCKET),
+            checked=_checked_backend(haproxy),
+            longest=PAUSE_SECONDS,
+        ),
     )
-    return (_lua(LEADER, text),)
 
 
-def _lua(place: str, text: str) -> File:
+def _lua(place: str, **values: object) -> File:
+    """A script of HAProxy, from the template of its name."""
+    text = render("pgstead.agent", f"load_balancer/{place.rpartition('/')[2]}.j2", **values)
+    return _file(place, text)
+
+
+def _file(place: str, text: str) -> File:
     return File(
         place, text, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
     )
@@ -515,36 +503,21 @@ def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> 
     )
 
 
-def cautions(variables: PostgresLoadBalancer, context: Context) -> tuple[str, ...]:
+def cautions(variables: PostgresLoadBalancer, context: Context) -> Iterator[str]:
     """Warnings about these variables, in whole sentences."""
-    return (
-        *lifetime_cautions(variables),
-        *_long_validity(variables.haproxy),
-        *(found.warning for found in findings(Settings(balancer=variables.haproxy.timings))),
-        *_image(variables, context),
-        *pooler_cautions(variables.pooler),
-        *without_effect(variables, context, "container_runtime", "fluentd"),
-    )
-
-
-def _long_validity(haproxy: HAProxy) -> Iterator[str]:
-    client = haproxy.patroni_client
-    if client is not None and client.certificate_validity_period > LONG:
-        years = client.certificate_validity_period // YEAR
-        yield (
-            f"haproxy.patroni_client.certificate_validity_period is {years} years: a stolen key"
-            f" stays good for as long. {LIFETIME_HOURS} (four years) is enough, since `up`"
-            " renews certificates without a restart."
-        )
-
-
-def _image(variables: PostgresLoadBalancer, context: Context) -> Iterator[str]:
+    yield from lifetime_cautions(variables)
+    if (client := variables.haproxy.patroni_client) is not None:
+        name = "haproxy.patroni_client.certificate_validity_period"
+        yield from too_long(name, client.certificate_validity_period)
+    yield from (found.warning for found in findings(Settings(balancer=variables.haproxy.timings)))
     if variables.wants_container and not context.facts.alone:
         yield (
             "haproxy_image and container_registry have no effect on this platform: the HAProxy"
             " that is installed runs, not a container."
         )
     yield from registry_cautions(variables.container_registry)
+    yield from pooler_cautions(variables.pooler)
+    yield from without_effect(variables, context, "container_runtime", "fluentd")
 
 
 def _primary(source: Source) -> OutputValue:

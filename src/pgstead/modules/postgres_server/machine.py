@@ -59,8 +59,7 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
     locale = chosen_locale(context, variables.locale, data, major.runs, LOCALE)
     software = combine(
         Software(users=(User("postgres"),), directories=_directories()),
-        _locale(variables, context, locale, contained=contained),
-        _locales(variables, context, data, major.runs, contained=contained),
+        _locales(variables, context, data, locale, contained=contained),
         in_container(variables, address, password, locale)
         if contained
         else from_packages(variables, context, major, address, password, locale=locale),
@@ -90,20 +89,14 @@ def _major(variables: PostgresServer, context: Context, data: Data, *, contained
     return installed_major(context, variables.version, data)
 
 
-def _locale(
-    variables: PostgresServer, context: Context, locale: Locale, *, contained: bool
-) -> Software:
-    """A note of the locale, and the locale itself unless an image brings it."""
-    found = locale_software(context, locale, LOCALE, install=variables.install_dependencies)
-    return Software(files=found.files[:1]) if contained else found
-
-
 def _locales(
-    variables: PostgresServer, context: Context, data: Data, major: str | None, *, contained: bool
+    variables: PostgresServer, context: Context, data: Data, locale: Locale, *, contained: bool
 ) -> Software:
+    """A note of the locale, and all locales themselves unless an image brings them."""
     install = variables.install_dependencies
-    made = locales_of_databases(context, variables.databases, data, major, install=install)
-    return Software() if contained else made
+    own = locale_software(context, locale, LOCALE, install=install)
+    others = locales_of_databases(context, variables.databases, data, locale.major, install=install)
+    return Software(files=own.files[:1]) if contained else combine(own, others)
 
 
 def _password(variables: PostgresServer, context: Context) -> str:

@@ -265,10 +265,7 @@ def parse_parameters(text: str) -> dict[str, str]:
 
 
 def _settings(text: str) -> Iterator[str]:
-    try:
-        words = iter(shlex.split(text))
-    except ValueError as error:
-        raise ValueError(str(error)) from None
+    words = iter(shlex.split(text))
     for word in words:
         if word == "-c":
             yield next(words, "")
