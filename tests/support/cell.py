@@ -25,6 +25,7 @@ from pgstead.machine import Machine, Service
 from pgstead.platforms.cloud_init import conventional
 from pgstead.platforms.cloud_init.script import SCRIPT, first_boot_script
 from pgstead.reach.base import Finished
+from pgstead.reach.guest import Text
 from pgstead.waiting import wait
 from support.namespaces import UNSHARE, child_of, die_with_us, enter, in_network_of
 
@@ -148,9 +149,8 @@ class CellTransport:
         done = self.place.run(*argv, code=None)
         return Finished(done.returncode, done.stdout, done.stderr)
 
-    def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        given = json.dumps([(path, content, owner, mode)])
-        self.place.run(*agent.command("files/write_all.py"), given=given)
+    def write_all(self, files: Sequence[Text]) -> None:
+        self.place.run(*agent.command("files/write_all.py"), given=json.dumps(files))
 
     def close(self) -> None:
         """Nothing is kept open."""

@@ -85,11 +85,3 @@ class MovesPaths(Protocol):
 def real_path(reach: Reach, path: str) -> str:
     """A machine's path as somebody who logs in there finds it. Every message names it so."""
     return str(reach.place(path)) if isinstance(reach, MovesPaths) else path
-
-
-@runtime_checkable
-class PushesMany(Protocol):
-    """A way on which many files go with one request."""
-
-    def push_all(self, files: Sequence[File]) -> None:
-        """Write each file whole or not at all, with its owner and mode."""

@@ -8,7 +8,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
 from pgstead import agent
 from pgstead.agent.services.states import ServiceState
@@ -40,6 +40,10 @@ _CURSOR = "-- cursor: "
 _NAME = re.compile(r"[A-Za-z0-9@_.:-]+")
 
 
+Text = tuple[str, str, str, int]
+"""A file to write: its path, its content, its `File.ownership` and its mode."""
+
+
 class Transport(Protocol):
     """Runs commands in one guest, as root."""
 
@@ -54,26 +58,14 @@ class Transport(Protocol):
         command does not end in time.
         """
 
-    def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        """Write a file whole or not at all; its content is not in any argument.
+    def write_all(self, files: Sequence[Text]) -> None:
+        """Write files with one request, each whole or not at all; no content is in any argument.
 
-        Raises `PlatformError` if it could not be written.
+        Raises `PlatformError` if one could not be written.
         """
 
     def close(self) -> None:
         """Close the connection that is kept open between commands."""
-
-
-Text = tuple[str, str, str, int]
-"""A file to write: its path, its content, its `File.ownership` and its mode."""
-
-
-@runtime_checkable
-class WritesMany(Protocol):
-    """A transport that writes many files with one request."""
-
-    def write_all(self, files: Sequence[Text]) -> None:
-        """Write several files with one request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,18 +89,10 @@ class GuestReach:
 
     def push(self, file: File) -> None:
         """Write the file whole or not at all, with its owner and mode; missing folders are made."""
-        if file.package:
-            self._install(file)
-        else:
-            content = self.text(file.content)
-            self.transport.write(file.path, content, owner=file.ownership, mode=file.mode)
+        self.push_all([file])
 
     def push_all(self, files: Sequence[File]) -> None:
-        """Write many files, each atomically, with one request where the transport can do that."""
-        if not isinstance(self.transport, WritesMany):
-            for file in files:
-                self.push(file)
-            return
+        """Write many files, each atomically; all that are no packages go with one request."""
         for package in (file for file in files if file.package):  # before their launchers
             self._install(package)
         if plain := [file for file in files if not file.package]:
@@ -117,7 +101,7 @@ class GuestReach:
             )
 
     def _install(self, package: File) -> None:
-        self.transport.write(f"{package.path}.json", package.content, owner="root", mode=0o600)
+        self.transport.write_all([(f"{package.path}.json", package.content, "root", 0o600)])
         words = agent.command("files/package_folder.py", package.path)
         done = self.transport.execute(words, timeout=INSTALL_SECONDS)
         if done.code != 0:
@@ -136,7 +120,9 @@ class GuestReach:
         if not paths:
             return {}
         words = script(agent.source("files/read.sh"), agent.source("files/read.py"), *paths)
-        done = self._must(words, timeout=timeout)
+        done = self.transport.execute(words, timeout=timeout)
+        if done.code != 0:
+            raise self._odd(tail(done.stderr) or f"exit code {done.code}")
         lines = done.stdout.splitlines()
         if len(lines) != len(paths):
             raise self._odd(f"{len(lines)} files instead of {len(paths)}")
@@ -203,12 +189,6 @@ class GuestReach:
             f"machine {self.transport.machine} has no service {service!r}",
             hint=f"these run: {', '.join(running) or 'none'}",
         )
-
-    def _must(self, argv: Sequence[str], *, timeout: float) -> Finished:
-        done = self.transport.execute(argv, timeout=timeout)
-        if done.code != 0:
-            raise self._odd(tail(done.stderr) or f"exit code {done.code}")
-        return done
 
     def _odd(self, why: str) -> PlatformError:
         return PlatformError(f"files of machine {self.transport.machine} cannot be read: {why}")

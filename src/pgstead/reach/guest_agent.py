@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -71,10 +72,6 @@ class AgentTransport:
             raise late(self.machine, argv, timeout)
         return done
 
-    def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        """Write a file whole or not at all."""
-        self.write_all([(path, content, owner, mode)])
-
     def write_all(self, files: Sequence[Text]) -> None:
         """Write many files. The agent has no standard input to offer, so they come in a file."""
         what = described(files)
@@ -83,7 +80,8 @@ class AgentTransport:
             self._fill(part, json.dumps(list(files)).encode())
             self._settled(what, from_file(part, agent.command("files/write_all.py")))
         except BaseException:
-            self._remove(part)
+            with suppress(PlatformError):  # the first error is the one to report
+                self.execute(["rm", "-f", "--", part], timeout=WRITE_SECONDS)
             raise
 
     def close(self) -> None:
@@ -111,12 +109,6 @@ class AgentTransport:
             if count <= 0:
                 raise self._odd("it wrote nothing")
             chunk = chunk[count:]
-
-    def _remove(self, path: str) -> None:
-        try:
-            self.execute(["rm", "-f", "--", path], timeout=WRITE_SECONDS)
-        except PlatformError:
-            return  # the first error is the one to report
 
     def _ended(self, pid: int, argv: Sequence[str], timeout: float) -> Finished:
         def ended() -> Finished | None:
@@ -150,18 +142,17 @@ def agent_reach(machine: str, call: Call, text: Callable[[str], str] = str) -> G
     return GuestReach(AgentTransport(machine, call), text)
 
 
-def libvirt_call(domain: Any, machine: str, *, seconds: int = ANSWER_SECONDS) -> Call:
+def libvirt_call(domain: Any, machine: str) -> Call:
     """Commands to the agent of a libvirt domain (`libvirt.virDomain`).
 
-    `seconds` is how long the agent may take to answer. The call raises `PlatformError` if it
-    does not, or answers with an error.
+    The call raises `PlatformError` if the agent does not answer in time, or answers with an error.
     """
     import libvirt  # noqa: PLC0415 - needed only where there is libvirt
     import libvirt_qemu  # noqa: PLC0415
 
     def call(command: str) -> str:
         try:
-            return str(libvirt_qemu.qemuAgentCommand(domain, command, seconds, 0))
+            return str(libvirt_qemu.qemuAgentCommand(domain, command, ANSWER_SECONDS, 0))
         except libvirt.libvirtError as error:
             raise _refused(machine, str(error.get_error_message())) from error
 

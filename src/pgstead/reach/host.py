@@ -19,17 +19,10 @@ from functools import cached_property
 from pathlib import Path
 
 from pgstead import agent, redaction
-from pgstead.errors import CommandFailed, PgsteadError, PlatformError, Unreachable
+from pgstead.errors import PgsteadError, PlatformError, Unreachable
 from pgstead.reach import sudo
 from pgstead.reach.base import Finished, split_variables
-from pgstead.reach.guest import (
-    Text,
-    bounded,
-    described,
-    is_late,
-    late,
-    write_failed,
-)
+from pgstead.reach.guest import Text, bounded, described, write_failed
 from pgstead.reach.ssh import (
     CONNECT_SECONDS,
     FAILED,
@@ -39,9 +32,10 @@ from pgstead.reach.ssh import (
     control_socket,
     option_path,
     own_folder,
+    run_client,
 )
 from pgstead.run import run, tail
-from pgstead.waiting import waiting_for, waiting_for_command
+from pgstead.waiting import waiting_for
 
 PASSWORD = "PGSTEAD_BECOME_PASSWORD"  # noqa: S105 - a variable's name
 """The environment variable with the password that sudo asks for on the hosts."""
@@ -151,23 +145,15 @@ class HostConnection:
         if password is not None:
             redaction.remember([password])
         command, before = remote_command(argv, timeout, password)
-        deadline = timeout + 2 * CONNECT_SECONDS
         words = [*self._client(), self.destination, command]
         if file is not None:
             words = ["sh", "-c", _WITH_FILE, "send", str(file.absolute()), *words]
-        name = self.login.name
-        try:
-            with waiting_for_command(name, deadline):
-                done = run(words, stdin=before + stdin, timeout=deadline, check=False)
-        except CommandFailed as error:
-            raise late(name, argv, timeout) from error
+        done = run_client(words, self.login.name, argv, timeout=timeout, stdin=before + stdin)
         if done.code == FAILED:
             raise self._error(done.stderr)
-        if is_late(done.code, done.stderr):
-            raise late(name, argv, timeout)
         if done.code == 1 and (refusal := sudo.refusal(done.stderr)):
             raise self._no_root(*refusal, given=password is not None)
-        return Finished(done.code, done.stdout, done.stderr)
+        return done
 
     @property
     def _control(self) -> Path:
@@ -308,10 +294,6 @@ class HostTransport:
     def execute(self, argv: Sequence[str], *, timeout: float) -> Finished:
         """Run a command as root."""
         return self.connection().execute(argv, timeout=timeout)
-
-    def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        """Write a file; its content goes through standard input."""
-        self.write_all([(path, content, owner, mode)])
 
     def write_all(self, files: Sequence[Text]) -> None:
         """Write many files with one request."""

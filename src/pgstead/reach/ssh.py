@@ -105,18 +105,22 @@ class SshTransport:
     def machine(self) -> str:
         return self.target.machine
 
-    def execute(self, argv: Sequence[str], *, timeout: float) -> Finished:
+    def execute(self, argv: Sequence[str], *, timeout: float, stdin: str = "") -> Finished:
         """Run a command as root; see `reach.guest.Transport.execute`."""
-        return self._root(argv, timeout=timeout)
-
-    def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        """Write a file; its content goes through standard input."""
-        self.write_all([(path, content, owner, mode)])
+        command = remote_command(argv, timeout, root=self.target.user == "root")
+        own_folder(self.target.sockets)
+        words = [*self._client(), self.machine, command]
+        done = run_client(words, self.machine, argv, timeout=timeout, stdin=stdin)
+        if done.code == FAILED:
+            raise connection_error(self.target, done.stderr)
+        if done.code == 1 and sudo.refusal(done.stderr):
+            raise _no_root(self.target, done.stderr)
+        return done
 
     def write_all(self, files: Sequence[Text]) -> None:
         """Write many files with one request; they go through standard input."""
         words = agent.command("files/write_all.py")
-        done = self._root(words, stdin=json.dumps(files), timeout=WRITE_SECONDS)
+        done = self.execute(words, stdin=json.dumps(files), timeout=WRITE_SECONDS)
         if done.code != 0:
             raise write_failed(self.machine, described(files), done)
 
@@ -125,26 +129,23 @@ class SshTransport:
         if self.target.control.exists():
             run([*self._client(), "-O", "exit", self.target.machine], check=False, timeout=10.0)
 
-    def _root(self, argv: Sequence[str], *, timeout: float, stdin: str = "") -> Finished:
-        command = remote_command(argv, timeout, root=self.target.user == "root")
-        own_folder(self.target.sockets)
-        words = [*self._client(), self.target.machine, command]
-        deadline = timeout + 2 * CONNECT_SECONDS
-        try:
-            with waiting_for_command(self.machine, deadline):
-                done = run(words, stdin=stdin, timeout=deadline, check=False)
-        except CommandFailed as error:
-            raise late(self.machine, argv, timeout) from error
-        if done.code == FAILED:
-            raise connection_error(self.target, done.stderr)
-        if is_late(done.code, done.stderr):
-            raise late(self.machine, argv, timeout)
-        if done.code == 1 and sudo.refusal(done.stderr):
-            raise _no_root(self.target, done.stderr)
-        return Finished(done.code, done.stdout, done.stderr)
-
     def _client(self) -> list[str]:
         return ["ssh", "-T", *options(self.target)]
+
+
+def run_client(
+    client: Sequence[str], machine: str, argv: Sequence[str], *, timeout: float, stdin: str
+) -> Finished:
+    """Run ssh, which has the machine run `argv`. Raises `PlatformError` if that is late."""
+    deadline = timeout + 2 * CONNECT_SECONDS
+    try:
+        with waiting_for_command(machine, deadline):
+            done = run(client, stdin=stdin, timeout=deadline, check=False)
+    except CommandFailed as error:
+        raise late(machine, argv, timeout) from error
+    if is_late(done.code, done.stderr):
+        raise late(machine, argv, timeout)
+    return Finished(done.code, done.stdout, done.stderr)
 
 
 def options(target: SshTarget) -> list[str]:

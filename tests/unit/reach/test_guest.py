@@ -36,8 +36,8 @@ class Shell:
         done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=timeout)
         return Finished(done.returncode, done.stdout, done.stderr)
 
-    def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        raise AssertionError(path)
+    def write_all(self, files: Sequence[guest.Text]) -> None:
+        raise AssertionError(files)
 
     def close(self) -> None:
         pass

@@ -14,7 +14,8 @@ from pgstead.platforms.cloud_init import unit_name, unit_path
 from pgstead.platforms.cloud_init.script import owners
 from pgstead.platforms.guests.attributes import unit_text
 from pgstead.platforms.guests.inside import GIB
-from pgstead.reach.base import Finished, PushesMany, Reach, named
+from pgstead.reach.base import Finished, Reach, named
+from pgstead.reach.guest import GuestReach
 from pgstead.reach.services import services_down
 from pgstead.waiting import wait
 
@@ -75,7 +76,7 @@ class RunningMachine:
 
     def answers(self) -> bool:
         """Whether the machine can be reached now."""
-        return self.reach is not None and answers(self.reach)
+        return self.reach is not None and _succeeds(self.reach, ["true"], 10)
 
     def wait_reached(self, seconds: float) -> None:
         """Wait until it answers; without access, return at once. Raises `NotReady`."""
@@ -96,19 +97,12 @@ class RunningMachine:
     def _wait_port(self, service: Service, port: int, seconds: float) -> None:
         words = ["python3", "-c", _PORT, self.machine.peer_address, str(port)]
         wait(
-            lambda: self._tried(words),
+            lambda: _succeeds(self.way, words, 15),
             deadline=seconds,
             what=f"{_own_name(service.name)} of {self.name} to accept on port {port}",
             error=lambda: self._log(service.name),
             interval=POLL,
         )
-
-    def _tried(self, words: Sequence[str]) -> bool:
-        assert self.reach is not None  # noqa: S101 - the caller looked
-        try:
-            return self.reach.run(words, timeout=15).code == 0
-        except PgsteadError:
-            return False
 
     def _log(self, service: str) -> str | None:
         """Why the service is down; if it runs, its last log lines, or else systemd's."""
@@ -150,7 +144,7 @@ class RunningMachine:
 
     def write(self, files: Sequence[File]) -> None:
         """Write files, with one request where that is possible."""
-        if files and isinstance(self.way, PushesMany):
+        if files and isinstance(self.way, GuestReach):
             self.way.push_all(files)
             return
         for file in files:
@@ -240,10 +234,9 @@ def _own_name(service: str) -> str:
     return service.rpartition("_")[2]
 
 
-def answers(reach: Reach) -> bool:
-    """Whether a machine can be reached now."""
+def _succeeds(reach: Reach, words: Sequence[str], seconds: float) -> bool:
     try:
-        return reach.run(["true"], timeout=10).code == 0
+        return reach.run(words, timeout=seconds).code == 0
     except PgsteadError:
         return False
 
