@@ -83,10 +83,16 @@ def content_digest(text: str, secret: Callable[[str], str] | None, file: File | 
     return (secret or plain_digest)(text if whole else significant(text))
 
 
+def wanted_machine(target: Resource | Recorded) -> Machine | None:
+    """The machine as it should be; None for one that is only recorded."""
+    body = target.body if isinstance(target, Resource) else None
+    return body if isinstance(body, Machine) else None
+
+
 def wanted_files(target: Resource | Recorded) -> dict[str, File]:
     """The files that a machine should have, by path; none for one that is only recorded."""
-    machine = target.body if isinstance(target, Resource) else None
-    return {one.path: one for one in machine.software.files} if isinstance(machine, Machine) else {}
+    machine = wanted_machine(target)
+    return {one.path: one for one in machine.software.files} if machine else {}
 
 
 def service_digest(command: Sequence[str], environment: Mapping[str, str]) -> str:

@@ -57,7 +57,7 @@ class Here:
 def look(here: Here, given: int) -> object:
     reach: Reach = here
     target = Recorded("machine.a", "machine", {})
-    return inside.values(reach, target, (), None, {"disk:data": Given("/data", given)})
+    return inside.observed(reach, target, (), None, {"disk:data": Given("/data", given)}).values
 
 
 @pytest.mark.parametrize("kind", ["ext4", "xfs"])

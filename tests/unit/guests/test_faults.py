@@ -24,7 +24,6 @@ class Inside:
 
     commands: list[Sequence[str]] = field(default_factory=list)
     answer: Finished = field(default_factory=lambda: Finished(0, "", ""))
-    own: bool = True
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
         self.commands.append(argv)
@@ -39,16 +38,6 @@ class Inside:
         )
         return Finished(done.returncode, done.stdout, done.stderr)
 
-    def own_clock(self, machine: str) -> bool:
-        del machine
-        return self.own
-
-    def suspend(self, machine: str, boot: str) -> None:
-        self.commands.append(["suspend", machine, boot])
-
-    def resume(self, machine: str) -> None:
-        self.commands.append(["resume", machine])
-
 
 @pytest.fixture
 def inside() -> Inside:
@@ -57,7 +46,7 @@ def inside() -> Inside:
 
 @pytest.fixture
 def breaking(inside: Inside) -> GuestBreaking:
-    return GuestBreaking(lambda _: cast(Reach, inside), inside)
+    return GuestBreaking(lambda _: cast(Reach, inside))
 
 
 @pytest.fixture
@@ -112,25 +101,21 @@ def test_what_the_guest_lacks_is_told(inside: Inside, breaking: GuestBreaking) -
         breaking.cut(Cut("m", "", {"n": "10.0.0.2"}))
 
 
-def test_without_a_way_in_only_power_and_freezing_are_left(inside: Inside) -> None:
+def test_without_a_way_in_only_power_and_freezing_are_left() -> None:
     def nowhere(machine: str) -> Reach:
         raise PlatformError(f"there is no way into {machine}")
 
-    breaking = GuestBreaking(nowhere, inside)
+    breaking = GuestBreaking(nowhere)
     assert breaking.cannot(Breakage.FREEZE, "m") is None
     for what in (Breakage.SIGNAL, Breakage.CUT, Breakage.CLOCK):
         assert breaking.cannot(what, "m") == "there is no way into m"
 
 
-def test_a_shared_clock_is_not_set(inside: Inside, breaking: GuestBreaking) -> None:
+def test_a_shared_clock_is_not_set(
+    inside: Inside, breaking: GuestBreaking, monkeypatch: pytest.MonkeyPatch
+) -> None:
     breaking.step_clock("m", -5)
     assert inside.commands[-1][-1] == "-5"
-    inside.own = False
+    monkeypatch.setattr(GuestBreaking, "own_clock", lambda *_: False)
     with pytest.raises(Refused, match="m shares its host's clock"):
         breaking.step_clock("m", 5)
-
-
-def test_freezing_is_the_hypervisors(inside: Inside, breaking: GuestBreaking) -> None:
-    breaking.freeze("m", "7")
-    breaking.thaw("m")
-    assert inside.commands == [["suspend", "m", "7"], ["resume", "m"]]

@@ -119,7 +119,7 @@ def test_a_machine_says_what_it_has(tmp_path: Path) -> None:
             "package:dpkg": Attribute("0.1", OnChange.RESTART, "dpkg"),
         },
     )
-    found = inside.values(Here(), wanted, keys, str)
+    found = inside.observed(Here(), wanted, keys, str).values
     assert found.keys() == {"package:dpkg", "package:awk", f"setup:{there}"}
     assert found["package:awk"] == "present", "provided by another"
     assert str(found["package:dpkg"]).startswith("1."), "another version is named"

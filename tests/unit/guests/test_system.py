@@ -113,7 +113,8 @@ def test_a_data_folder_on_a_missing_disk_is_not_taken_for_gone() -> None:
             return Finished(0, json.dumps(told), "")
 
     key = f"directory:{DATA}"
-    seen = inside.values(cast("Reach", Guest()), Resource("machine.x", "machine", {}), [key], str)
+    target = Resource("machine.x", "machine", {})
+    seen = inside.observed(cast("Reach", Guest()), target, [key], str).values
     why = seen[key]
     assert isinstance(why, Unknown)
     assert "run `mount /var/lib/thing`" in why.reason

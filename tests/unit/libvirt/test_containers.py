@@ -148,7 +148,7 @@ def test_what_is_no_tar_and_where_containers_cannot_be_made(tmp_path: Path) -> N
     image = tmp_path / "image.qcow2"
     image.write_bytes(b"QFI\xfb" + bytes(2000))
     with pytest.raises(PlatformError, match="not a tar of a root file system") as caught:
-        lxc.unpack_image(host(), "default", image, "-x")
+        lxc.Lxc().upload_image(host(), "default", image, "-x")
     assert "--rootfs" in (caught.value.hint or "")
     with pytest.raises(PlatformError, match="containers cannot be made on here from here"):
         lxc.make_folder(host("lxc+ssh://root@a/system"), "default", "x")

@@ -19,7 +19,7 @@ from pgstead.machine import Capacity, Disk, Nic, OnChange, Size
 from pgstead.platforms.guests.keys import derived
 from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.libvirt import domain_xml, networks
-from pgstead.platforms.libvirt.drivers.qemu import seed_image
+from pgstead.platforms.libvirt.drivers.qemu import Qemu, seed_image
 from pgstead.platforms.libvirt.platform import LibvirtPlatform
 from pgstead.redaction import redact
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
@@ -82,7 +82,7 @@ def domain(**values: Any) -> domain_xml.Domain:
 )
 def test_a_domain_is_valid_by_libvirts_schema(tmp_path: Path, values: dict[str, Any]) -> None:
     file = tmp_path / "domain.xml"
-    file.write_text(domain_xml.domain_xml(domain(**values)), encoding="utf-8")
+    file.write_text(Qemu().xml(domain(**values)), encoding="utf-8")
     done = subprocess.run(
         ["virt-xml-validate", str(file), "domain"], capture_output=True, text=True, check=False
     )
@@ -90,14 +90,12 @@ def test_a_domain_is_valid_by_libvirts_schema(tmp_path: Path, values: dict[str, 
 
 
 def test_a_domain_is_read_back() -> None:
-    tree = domain_xml.parsed(domain_xml.domain_xml(domain()))
+    tree = domain_xml.parsed(Qemu().xml(domain()))
     assert domain_xml.wired(domain_xml.wires(tree)) == (
         "52:54:00:00:00:01@network:default 52:54:00:00:00:02@macvtap:ens3"
     )
     assert domain_xml.sources(tree)["sda"] == "default/a-seed.iso"
-    changed = domain_xml.parsed(
-        domain_xml.resized(domain_xml.domain_xml(domain()), vcpus=4, memory=1024)
-    )
+    changed = domain_xml.parsed(domain_xml.resized(Qemu().xml(domain()), vcpus=4, memory=1024))
     assert (changed.findtext("vcpu"), changed.findtext("memory")) == ("4", "1024")
 
 

@@ -20,7 +20,8 @@ from pgstead.modules.build import build
 from pgstead.modules.registry import KINDS
 from pgstead.platforms.cloud_init import Access, conventional, whole_user_data
 from pgstead.platforms.cloud_init.script import first_boot_script
-from pgstead.platforms.libvirt.domain_xml import Domain, DomainDisk, Wire, domain_xml
+from pgstead.platforms.libvirt.domain_xml import Domain, DomainDisk, Wire
+from pgstead.platforms.libvirt.drivers.qemu import Qemu
 from pgstead.spec import load
 from support.materials import FakeMaterials
 
@@ -143,7 +144,7 @@ def _domain(machine: Machine) -> Domain:
 def test_domains_are_valid_by_libvirts_schema(guests: dict[str, Machine], tmp_path: Path) -> None:
     for number, (name, machine) in enumerate(guests.items()):
         file = tmp_path / f"{number}.xml"
-        file.write_text(domain_xml(_domain(machine)), encoding="utf-8")
+        file.write_text(Qemu().xml(_domain(machine)), encoding="utf-8")
         words = ["virt-xml-validate", str(file), "domain"]
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"{name}: {done.stdout}{done.stderr}"

@@ -22,6 +22,8 @@ GIVEN_DATA = "given_data"
 
 IMAGE, INTERFACES, ADMIN, POWER = "image", "interfaces", "admin", "power"
 OS_DISK, DATA_DISK = "disk:os", "disk:data"
+DISKS = {OS_DISK: "os", DATA_DISK: "data"}
+"""The use of each disk's volume."""
 SOFTWARE = "software"
 """Where pgstead has no access to the machine: a digest of all of its software, as installed."""
 
@@ -78,13 +80,29 @@ def machine_resource(
     )
 
 
-def sizes(machine: Machine, recorded: Recorded | None) -> dict[str, Attribute]:
-    """The sizes of its disks, for those that have one."""
-    disks = ((OS_DISK, machine.guest.os_disk), (DATA_DISK, machine.guest.data_disk))
+def outside(
+    machine: Machine,
+    digest: Digest,
+    recorded: Recorded | None,
+    *,
+    image: str,
+    interfaces: str,
+    own: Mapping[str, Attribute],
+) -> dict[str, Attribute]:
+    """What a host or a cloud knows of a complete machine; `own` is what only that platform has."""
+    guest = machine.guest
+    disks = {OS_DISK: guest.os_disk, DATA_DISK: guest.data_disk}
     return {
-        key: _size(key, disk, recorded)
-        for key, disk in disks
-        if disk is not None and disk.size is not None
+        IMAGE: Attribute(image, OnChange.REPLACE, "image"),
+        INTERFACES: Attribute(interfaces, OnChange.REPLACE, "network interfaces", hidden=True),
+        ADMIN: Attribute(admin(machine, digest), OnChange.REPLACE, "first user", hidden=True),
+        **own,
+        POWER: Attribute(ON if guest.running else OFF, OnChange.RESTART, "power"),
+        **{
+            key: _size(key, disk, recorded)
+            for key, disk in disks.items()
+            if disk is not None and disk.size is not None
+        },
     }
 
 
@@ -146,10 +164,8 @@ def _ahead(machine: Machine) -> Iterator[str]:
 def unit_text(machine: Machine, service: str) -> str:
     """The systemd unit of one of the machine's services."""
     disk = machine.guest.data_disk
-    for one in machine.software.services:
-        if one.name == service:
-            return unit(one, machine.software.directories, disk.mount if disk else None)
-    raise KeyError(service)
+    services = {one.name: one for one in machine.software.services}
+    return unit(services[service], machine.software.directories, disk.mount if disk else None)
 
 
 def admin(machine: Machine, digest: Callable[[str], str]) -> str:

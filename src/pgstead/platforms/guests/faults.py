@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from ipaddress import IPv4Address, ip_address
-from typing import Protocol
 
 from pgstead import agent
 from pgstead.errors import PgsteadError, PlatformError, Refused
@@ -29,32 +28,23 @@ _STEP_CLOCK = (
 )
 
 
-class Suspender(Protocol):
-    """Suspends whole machines, as a hypervisor can."""
+@dataclass(frozen=True)
+class GuestBreaking:
+    """`platforms.faults.Breaking` but for `freeze` and `thaw`; `reach` leads into a machine."""
+
+    reach: Callable[[str], Reach]
 
     def own_clock(self, machine: str) -> bool:
         """Whether it has a clock of its own."""
-
-    def suspend(self, machine: str, boot: str) -> None:
-        """Suspend the machine. Raises `Refused` if it has been restarted since that boot."""
-
-    def resume(self, machine: str) -> None:
-        """Resume it; one that is not suspended is left as it is."""
-
-
-@dataclass(frozen=True)
-class GuestBreaking:
-    """Implements `platforms.faults.Breaking`; `reach` gives the way into a machine."""
-
-    reach: Callable[[str], Reach]
-    suspender: Suspender
+        del machine
+        return True
 
     def cannot(self, what: Breakage, machine: str) -> str | None:
         """Without access, a machine can only be suspended."""
         if what in (Breakage.FREEZE, Breakage.SEVERAL_CUTS):
             return None
         try:
-            if what is Breakage.CLOCK and not self.suspender.own_clock(machine):
+            if what is Breakage.CLOCK and not self.own_clock(machine):
                 return f"{machine} shares its host's clock"
             asked = ["nft", "list", "tables"] if what is Breakage.CUT else ["python3", "--version"]
             done = self.reach(machine).run(asked, timeout=SECONDS)
@@ -72,12 +62,6 @@ class GuestBreaking:
         words = agent.command("guests/processes.py", "signal", str(number), *identities)
         self._done(machine, words)
 
-    def freeze(self, machine: str, boot: str) -> None:
-        self.suspender.suspend(machine, boot)
-
-    def thaw(self, machine: str) -> None:
-        self.suspender.resume(machine)
-
     def cut(self, cut: Cut) -> None:
         """Lose packets inside the machine, so that its peers need no change."""
         self._done(cut.machine, ["nft", rules(cut)])
@@ -90,14 +74,11 @@ class GuestBreaking:
     def step_clock(self, machine: str, seconds: float) -> None:
         if reason := self.cannot(Breakage.CLOCK, machine):
             raise Refused(f"the clock of {machine} cannot be set: {reason}")
-        self._python(machine, _STEP_CLOCK, str(seconds))
+        self._done(machine, ["python3", "-c", _STEP_CLOCK, str(seconds)])
 
     def set_clock(self, machine: str) -> None:
         """Set its clock to this machine's time, accurate to the time that the command needs."""
-        self._python(machine, _SET_CLOCK, repr(time.time()))
-
-    def _python(self, machine: str, code: str, *words: str) -> Finished:
-        return self._done(machine, ["python3", "-c", code, *words])
+        self._done(machine, ["python3", "-c", _SET_CLOCK, repr(time.time())])
 
     def _done(self, machine: str, argv: list[str]) -> Finished:
         done = self.reach(machine).run(argv, timeout=SECONDS)

@@ -145,29 +145,12 @@ def unwanted(target: Resource | Recorded, known: Recorded | None) -> list[str]:
     return [key for key in made if key not in target.values]
 
 
-def values(
-    reach: Reach,
-    target: Resource | Recorded,
-    keys: Iterable[str],
-    digest: Any,
-    disks: Mapping[str, Given] = MappingProxyType({}),
-) -> dict[str, Value | Unknown]:
-    """The values of `observed`, without its notes."""
-    return dict(observed(reach, target, keys, digest, disks).values)
-
-
-def values_when_off(keys: Iterable[str]) -> dict[str, Value | Unknown]:
-    """The services of a machine that is off are stopped, and all else in it is unknown."""
-    unknown = Unknown("the machine is off")
-    return {key: STOPPED if key.startswith("running:") else unknown for key in keys}
-
-
 def observed(
     reach: Reach,
     target: Resource | Recorded,
     keys: Iterable[str],
     digest: Any,
-    disks: Mapping[str, Given],
+    disks: Mapping[str, Given] = MappingProxyType({}),
 ) -> Present:
     """The values of those keys, as `platforms.software` names them; Unknown where unreachable.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from pgstead.engine.resource import Recorded
@@ -28,17 +29,13 @@ def spread(
         name = there.place.get(key) if there else None
         if name is not None:
             placed[machine.name] = str(name)
-    count: dict[tuple[str, str], int] = {}
-    for machine in known:
-        if machine.name in placed:
-            pair = (_group(machine), placed[machine.name])
-            count[pair] = count.get(pair, 0) + 1
+    count = Counter((_group(one), placed[one.name]) for one in known if one.name in placed)
     for machine in known:
         if machine.name not in placed:
             group = _group(machine)
-            name = min(names, key=lambda one: count.get((group, one), 0))
+            name = min(names, key=lambda one: count[group, one])
             placed[machine.name] = name
-            count[group, name] = count.get((group, name), 0) + 1
+            count[group, name] += 1
     return placed
 
 

@@ -9,11 +9,6 @@ from pgstead.errors import PlatformError
 from pgstead.platforms.guests.attributes import GIVEN_DATA, KIND
 
 
-def nothing_recorded() -> Mapping[str, Recorded]:
-    """For a new stack."""
-    return {}
-
-
 def record_of(recorded: Mapping[str, Recorded], machine: str, key: str) -> Recorded:
     """A machine's record, whose place has `key`. Raises `PlatformError` for one never made."""
     record = recorded.get(f"{KIND}.{machine}")

@@ -12,7 +12,7 @@ from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import File, Machine, Service
 from pgstead.platforms.cloud_init import unit_name, unit_path
 from pgstead.platforms.cloud_init.script import owners
-from pgstead.platforms.guests.attributes import unit_text
+from pgstead.platforms.guests.attributes import OS_DISK, unit_text
 from pgstead.platforms.guests.inside import GIB
 from pgstead.reach.base import Finished, Reach, named
 from pgstead.reach.guest import GuestReach
@@ -187,15 +187,19 @@ class RunningMachine:
         self.run(["systemctl", "restart", unit_name(name)], timeout=seconds)
         self.wait_ready([service])
 
-    def grow_root(self, size: int) -> None:
-        """Grow the system's partition and file system to the disk's size, `size` GiB."""
-        self._wait_grown("/", size)
-        self.run(agent.command("disks/grow-root.sh"), timeout=120)
+    def grow(self, key: str, mount: str | None, size: int) -> None:
+        """Grow the file system on that disk, and the system's partition, to `size` GiB.
 
-    def grow(self, mount: str, size: int) -> None:
-        """Grow the file system at `mount` to its disk's size, `size` GiB."""
-        self._wait_grown(mount, size)
-        self.run(agent.command("disks/grow.sh", mount), timeout=300)
+        Without access, nothing is done.
+        """
+        if self.reach is None:
+            return
+        if key == OS_DISK:
+            self._wait_grown("/", size)
+            self.run(agent.command("disks/grow-root.sh"), timeout=120)
+        elif mount:
+            self._wait_grown(mount, size)
+            self.run(agent.command("disks/grow.sh", mount), timeout=300)
 
     def _wait_grown(self, mount: str, size: int) -> None:
         """Wait until the machine sees the disk's new size: in a cloud that takes a while."""

@@ -1,20 +1,23 @@
-"""The steps that change the software of a running machine."""
+"""The steps that change the software of a running machine, and checks of other steps."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
 from pgstead.engine.plan import PACKAGE, SETUP
-from pgstead.engine.resource import Resource, Step, Steps, Unknown
-from pgstead.errors import NotReady, PgsteadError
-from pgstead.machine import Machine, OnChange
+from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps, Unknown
+from pgstead.errors import NotReady, PgsteadError, Refused
+from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.cloud_init.units import UNITS
 from pgstead.platforms.guests import inside, installation
-from pgstead.platforms.guests.attributes import is_inside
+from pgstead.platforms.guests.attributes import DATA_DISK, OS_DISK, is_inside
 from pgstead.platforms.guests.running_machine import POLL, RunningMachine
 from pgstead.platforms.software import STOPPED, Actions, actions, content_digest
+from pgstead.reach.base import Reach
+from pgstead.reach.guest import GuestReach
 from pgstead.waiting import wait
 
 MOUNT_SECONDS = 120.0
@@ -36,7 +39,7 @@ class SoftwareUpdate:
         todo = actions(self.machine.software, changed, self._stopped())
         only_installs = all(key.startswith((PACKAGE, SETUP)) for key in changed)
         title = f"install {_installed(todo)} on" if only_installs else f"push {what(todo)} to"
-        yield Step(f"{title} {name}", partial(self._push, todo, changed))
+        yield Step(f"{title} {name}", lambda: push(self.guest(), todo.sparing_programs(), changed))
         for service in todo.reload:
             reload = partial(self._reload, service)
             yield Step(f"reload {service} on {name}", reload, reloads=service)
@@ -46,19 +49,14 @@ class SoftwareUpdate:
             restart = partial(self._restart, service)
             yield Step(f"restart {service} on {name}", restart, stops=service)
         if todo.old_programs:
-            yield Step(f"remove old programs from {name}", partial(self._remove_programs, todo))
+            title = f"remove old programs from {name}"
+            yield Step(title, lambda: self.guest().remove(todo.old_programs))
 
     def push_before_restart(self, changed: Mapping[str, OnChange]) -> None:
         """Push files before a restart reads them; a machine that is off gets them later."""
         guest = self.guest()
         if changed and guest.answers():
             push(guest, actions(self.machine.software, changed), changed)
-
-    def _push(self, todo: Actions, changed: Mapping[str, OnChange]) -> None:
-        push(self.guest(), todo.sparing_programs(), changed)
-
-    def _remove_programs(self, todo: Actions) -> None:
-        self.guest().remove(todo.old_programs)
 
     def _reload(self, service: str) -> None:
         self.guest().reload(service)
@@ -71,7 +69,7 @@ class SoftwareUpdate:
         guest = self.guest()
         if guest.reach is None:
             return frozenset()
-        found = inside.values(guest.reach, self.resource, keys, str)
+        found = inside.observed(guest.reach, self.resource, keys, str).values
         return frozenset(key.partition(":")[2] for key, one in found.items() if one == STOPPED)
 
 
@@ -110,10 +108,10 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
     if guest.reach is None:
         return
     keys = [key for key in resource.attributes if is_inside(key)]
-    seen = inside.values(guest.reach, resource, keys, _no_digest)
+    seen = inside.observed(guest.reach, resource, keys, _no_digest).values
     if any(isinstance(one, Unknown) for one in seen.values()):
         _await_disk(guest)
-        seen = inside.values(guest.reach, resource, keys, _no_digest)
+        seen = inside.observed(guest.reach, resource, keys, _no_digest).values
     secrets = {
         f"file:{file.path}": content_digest(file.content, _no_digest, file)
         for file in guest.machine.software.files
@@ -160,3 +158,47 @@ def shutdown_seconds(machine: Machine) -> float:
     """How long a machine may take to shut down cleanly."""
     slowest = max((one.stop_seconds for one in machine.software.services), default=0)
     return SHUTDOWN_SECONDS + slowest
+
+
+def refuse_lost_data(resource: Resource, records: Mapping[str, Recorded], volume: str) -> None:
+    """Refuse if lost data cannot be copied from other members: a standalone server has none.
+
+    `volume` says in words which one is gone.
+    """
+    known = records.get(resource.address)
+    # The record's values are from when it was last ready, whatever is happening to it now.
+    if known is not None and DATA_DISK in known.values and resource.only_copy:
+        raise Refused(
+            f"{volume} is gone, and with it the only copy of its data",
+            hint="restore the volume; to start without the data, remove the module, run"
+            " `pgstead up`, and add it again",
+        )
+
+
+def sized_disk(machine: Machine, key: str) -> tuple[Disk, int]:
+    """The disk of that key, and its wanted size in GiB."""
+    disk = machine.guest.os_disk if key == OS_DISK else machine.guest.data_disk
+    assert disk is not None  # noqa: S101 - the key exists only if the disk does
+    assert disk.size is not None  # noqa: S101 - as above
+    return disk, disk.size
+
+
+def cannot_shrink(machine: str, disk: Disk, gib: float) -> Refused:
+    """The error for a disk that has more GiB than it should."""
+    return Refused(
+        f"the {disk.name} disk of {machine} has {gib:g} GiB and cannot shrink to {disk.size} GiB"
+        " without losing what is on it",
+        hint=f"set its size to {math.ceil(gib)} GiB",
+    )
+
+
+def fate(data: Data, volume: str) -> str:
+    """What becomes of a data volume that stays, for the end of a step's title."""
+    stays = f"; its data stays in {volume}"
+    return f"{stays}, and is not used again" if data is Data.ASIDE else stays
+
+
+def let_go(way: Reach | None) -> None:
+    """Close the connection into a machine; otherwise it may take a minute to time out."""
+    if isinstance(way, GuestReach):
+        way.close()

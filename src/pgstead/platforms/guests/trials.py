@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from pgstead.engine.plan import PACKAGE, SETUP
 from pgstead.engine.resource import Recorded, Resource
-from pgstead.machine import Machine, Software
+from pgstead.platforms.software import wanted_machine
 
 Trials = Mapping[str, tuple[str, ...]]
 """A command for each key of an attribute; it fails, and says why, if that cannot run."""
@@ -37,13 +37,10 @@ def _of_package(name: str) -> tuple[str, ...]:
     return _OF_PACKAGE.get(name, ())
 
 
-def of_software(software: Software) -> Trials:
-    """The trials of packages and setup commands."""
+def of_machine(target: Resource | Recorded) -> Trials:
+    """The trials of a machine's packages and setup commands; none if it is only recorded."""
+    if (machine := wanted_machine(target)) is None:
+        return {}
+    software = machine.software
     setup = {f"{SETUP}{one.creates}": one.trial for one in software.setup if one.trial}
     return {**of_packages(package.name for package in software.packages), **setup}
-
-
-def of_machine(target: Resource | Recorded) -> Trials:
-    """The trials of a wanted machine; none for one that is only recorded."""
-    machine = target.body if isinstance(target, Resource) else None
-    return of_software(machine.software) if isinstance(machine, Machine) else {}

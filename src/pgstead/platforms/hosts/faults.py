@@ -34,6 +34,21 @@ class HostBreaking(GuestBreaking):
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
         self.of(machine).signal(identities, number)
 
+    def own_clock(self, machine: str) -> bool:
+        """Never: setting it would set the host's."""
+        del machine
+        return False
+
+    def freeze(self, machine: str, boot: str) -> None:
+        """Stop every process. Raises `Refused` if the machine was restarted since that boot."""
+        here = self.of(machine)
+        here.signal([one.identity for one in here.must_be(boot)], signal.SIGSTOP)
+
+    def thaw(self, machine: str) -> None:
+        """Have every process go on."""
+        here = self.of(machine)
+        here.signal([one.identity for one in here.running()], signal.SIGCONT)
+
     def cut(self, cut: Cut) -> None:
         """Lose packets between the hosts; the machine's neighbours on its own stay reachable."""
         others = {name: one for name, one in cut.peers.items() if one != cut.address}
@@ -75,25 +90,3 @@ def _silence(ports: Collection[int]) -> str:
         rule = f'add rule {chain} {way} != "lo" tcp'
         lines += (f"{rule} {end} {{ {listed} }} drop" for end in ("sport", "dport"))
     return "; ".join(lines)
-
-
-@dataclass(frozen=True)
-class ProcessSuspender:
-    """Implements `guests.breaking.Suspender` by stopping all of a machine's processes."""
-
-    of: Callable[[str], Processes]
-
-    def own_clock(self, machine: str) -> bool:
-        """Never: setting it would set the host's."""
-        del machine
-        return False
-
-    def suspend(self, machine: str, boot: str) -> None:
-        """Stop every process. Raises `Refused` if the machine was restarted since that boot."""
-        here = self.of(machine)
-        here.signal([one.identity for one in here.must_be(boot)], signal.SIGSTOP)
-
-    def resume(self, machine: str) -> None:
-        """Have every process go on."""
-        here = self.of(machine)
-        here.signal([one.identity for one in here.running()], signal.SIGCONT)

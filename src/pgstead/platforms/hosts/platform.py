@@ -16,11 +16,10 @@ from pgstead.modules.base import Facts
 from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
-from pgstead.platforms.guests.records import nothing_recorded
 from pgstead.platforms.hosts import disks, observe, placement, preflight, processes, steps, systems
 from pgstead.platforms.hosts.capacity import capacity_of
 from pgstead.platforms.hosts.deployment import Connect, Deployment, MachineReach
-from pgstead.platforms.hosts.faults import HostBreaking, ProcessSuspender
+from pgstead.platforms.hosts.faults import HostBreaking
 from pgstead.platforms.hosts.places import Places, recorded_places
 from pgstead.platforms.hosts.power import HostPower
 from pgstead.spec.hosts import HostsPlatform as Settings
@@ -50,7 +49,7 @@ class HostsPlatform:
         stack_id: str,
         *,
         kinds: Mapping[str, str],
-        recorded: Callable[[], Mapping[str, Recorded]] = nothing_recorded,
+        recorded: Callable[[], Mapping[str, Recorded]] = dict,
         connect: Connect | None = None,
     ) -> None:
         self.kinds = kinds
@@ -303,7 +302,7 @@ class HostsPlatform:
 
     def breaking(self) -> HostBreaking:
         """Ways to break machines, from the inside."""
-        return HostBreaking(self.reach, ProcessSuspender(self._processes), self._processes)
+        return HostBreaking(self.reach, self._processes)
 
     def _processes(self, machine: str) -> processes.Processes:
         way = self.reach(machine)

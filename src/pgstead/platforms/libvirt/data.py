@@ -8,13 +8,11 @@ After the mark is deleted, the data is found again.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
 from typing import Any
-
-import libvirt
 
 from pgstead.platforms.libvirt import folders, volumes
 from pgstead.platforms.libvirt.connection import Host, HostDown
@@ -107,17 +105,12 @@ def remove_all(deployment: Deployment, host: Host) -> None:
         volumes.remove(host, *where)
 
 
-def _of_stack(deployment: Deployment, host: Host) -> Iterator[Place]:
+def _of_stack(deployment: Deployment, host: Host) -> list[Place]:
     """Volumes that hold the stack's data, according to their names, in any active pool."""
     wanted = re.compile(
         rf".+{re.escape(deployment.naming.data_suffix)}(\.\d+)?({re.escape(MARK)})?"
     )
-    with explained("list of volumes", host.name):
-        pools = host.connection.listAllStoragePools(libvirt.VIR_CONNECT_LIST_STORAGE_POOLS_ACTIVE)
-        for pool in sorted(pools, key=lambda one: str(one.name())):
-            for name in sorted(pool.listVolumes()):
-                if wanted.fullmatch(name):
-                    yield pool.name(), name
+    return [(pool, name) for pool, name in volumes.listed(host) if wanted.fullmatch(name)]
 
 
 def _words(deployment: Deployment, host: Host, where: Place) -> str:

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import MappingProxyType
-from typing import Any
 
 from pgstead.engine.resource import Resource
 from pgstead.errors import Unreachable
@@ -34,7 +33,7 @@ from pgstead.platforms.libvirt.reach import way
 
 AGENT = "qemu-guest-agent"
 
-_NOTED = (IMAGE, INTERFACES, ADMIN)
+_NOTED = (IMAGE, INTERFACES, ADMIN, SOFTWARE)
 """What a domain was made from but does not show: it is written into its metadata."""
 
 
@@ -78,55 +77,47 @@ def mark(boot: FirstBoot) -> str:
     return hashlib.sha256("\0".join(boot.files.values()).encode()).hexdigest()
 
 
-@dataclass(frozen=True, slots=True)
-class Parts:
-    """What a domain is made of on its host; the system's disk is the first one.
+def domain(
+    deployment: Deployment,
+    resource: Resource,
+    *,
+    disks: Sequence[DomainDisk],
+    wires: Sequence[Wire],
+    seed: DomainDisk,
+    virt_type: str,
+    mark: str,
+) -> Domain:
+    """The domain of a complete machine.
 
-    `mark` is that of its first boot.
+    The system's disk is the first one; `mark` is that of its first boot.
     """
-
-    disks: Sequence[DomainDisk]
-    wires: Sequence[Wire]
-    seed: DomainDisk
-    virt_type: str
-    mark: str
-
-
-def domain(deployment: Deployment, resource: Resource, parts: Parts) -> Domain:
-    """The domain of a complete machine."""
     machine: Machine = resource.body
-    guest = machine.guest
+    guest, values = machine.guest, resource.values
+    about = {
+        "stack": deployment.naming.stack,
+        "stack_id": deployment.naming.stack_id,
+        "machine": machine.name,
+        "addresses": [nic.address for nic in guest.nics],
+        "user": guest.admin.user,
+        "wired": wired(wires),
+        "seed": mark,
+        **{key: values[key] for key in _NOTED if key in values},
+    }
     return Domain(
         name=str(resource.place["domain"]),
         uuid=str(resource.place["uuid"]),
         title=f"{machine.name} of {deployment.naming.stack}, made by pgstead",
         memory=guest.size.memory,
         vcpus=guest.size.vcpus,
-        virt_type=parts.virt_type,
-        disks=parts.disks,
-        wires=parts.wires,
-        seed=parts.seed,
-        cpu=deployment.cpu(parts.virt_type),
+        virt_type=virt_type,
+        disks=disks,
+        wires=wires,
+        seed=seed,
+        cpu=deployment.cpu(virt_type),
         machine_type=deployment.settings.machine_type,
         watchdog=guest.watchdog if guest.watchdog != "softdog" else None,
-        metadata=_about(deployment, resource, parts),
+        metadata=about,
     )
-
-
-def _about(deployment: Deployment, resource: Resource, parts: Parts) -> dict[str, Any]:
-    machine: Machine = resource.body
-    values = resource.values
-    return {
-        "stack": deployment.naming.stack,
-        "stack_id": deployment.naming.stack_id,
-        "machine": machine.name,
-        "addresses": [nic.address for nic in machine.guest.nics],
-        "user": machine.guest.admin.user,
-        "wired": wired(parts.wires),
-        "seed": parts.mark,
-        **{key: values.get(key) for key in _NOTED},
-        **({SOFTWARE: values[SOFTWARE]} if SOFTWARE in values else {}),
-    }
 
 
 PREFIX_LENGTH = "(the prefix length of its network)"
@@ -172,15 +163,16 @@ def _domain(deployment: Deployment, host: Host, resource: Resource, mark: str) -
     driver, place = driver_of(host), resource.place
     wanted = driver.virt_type or deployment.settings.virt_type
     pool, name = place["volumes"]["seed"]
-    parts = Parts(
+    described = domain(
+        deployment,
+        resource,
         disks=_disks(machine, resource),
         wires=[_wire(nic, host) for nic in machine.guest.nics],
         seed=DomainDisk(pool, name, "raw", SEED_DEVICE, "", path=_path(pool, name)),
         virt_type="kvm" if wanted == "auto" else wanted,
         mark=mark,
     )
-    text = driver.xml(domain(deployment, resource, parts))
-    return _comment(deployment, driver) + text
+    return _comment(deployment, driver) + driver.xml(described)
 
 
 def _comment(deployment: Deployment, driver: Driver) -> str:

@@ -11,7 +11,8 @@ from pgstead.engine.resource import Recorded, Resource
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.guests.keys import Keys
-from pgstead.platforms.libvirt import domains, networks, pools, volumes
+from pgstead.platforms.guests.records import record_of
+from pgstead.platforms.libvirt import domains, metadata, networks, pools, volumes
 from pgstead.platforms.libvirt.connection import Host, Hosts, require_x86, why_no_kvm
 from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.names import Naming
@@ -51,19 +52,31 @@ class Deployment:
         """The domain of a machine. Raises `PlatformError` if there is none."""
         return domains.require(self.host(place), str(place["uuid"]), str(place["machine"]))
 
-    def guest(self, resource: Resource, domain: Any = None) -> RunningDomain:
+    def place(self, machine: str) -> Mapping[str, Any]:
+        """Where the state says a machine is. Raises `PlatformError` for one that was never made."""
+        return record_of(self.recorded(), machine, "host").place
+
+    def locate(self, machine: str) -> tuple[Host, Any]:
+        """The host and the domain of a recorded machine. Raises `PlatformError`."""
+        place = self.place(machine)
+        return self.host(place), self.domain(place)
+
+    def guest(self, resource: Resource) -> RunningDomain:
         """A resource's machine, to work in; its domain must exist."""
         machine: Machine = resource.body
-        there = self.domain(resource.place) if domain is None else domain
-        user = machine.guest.admin.user or self.settings.admin.user
-        reach = self.reach(machine.name, machine.address, user, there)
-        return RunningDomain(machine, self.host(resource.place), there, reach)
+        domain = self.domain(resource.place)
+        reach = self.reach(resource.place, domain, machine.guest.admin.user)
+        return RunningDomain(machine, self.host(resource.place), domain, reach)
 
-    def reach(self, machine: str, address: str, user: str, domain: Any) -> Reach | None:
-        """The way into a machine; None where the stack file allows none."""
+    def reach(self, place: Mapping[str, Any], domain: Any, user: str | None = None) -> Reach | None:
+        """The way into a machine, by default as the user that its domain names.
+
+        None where the stack file allows none.
+        """
         if self.reach_of is None:
             return None
-        return self.reach_of(machine, address, user, domain)
+        user = user or str(metadata.of_domain(domain).get("user") or self.settings.admin.user)
+        return self.reach_of(str(place["machine"]), str(place["address"]), user, domain)
 
     def virt_type(self, host: Host) -> str:
         """What runs machines there. Raises `PlatformError` if KVM is asked for and missing."""
@@ -96,13 +109,13 @@ class Deployment:
             uuid = self.naming.uuid("network", name)
             networks.make(host, name, uuid, network.subnet, network.mode)
 
-    def clear(self, host: Host) -> list[str]:
-        """Remove the stack's own images, networks and empty pools; gives the pools that stay."""
+    def clear(self, host: Host) -> None:
+        """Remove the stack's own images, networks and empty pools."""
         volumes.remove_ending(host, self.naming.image_suffix)
         for name in self.settings.networks:
             networks.remove(host, self.naming.uuid("network", name))
-        kept = (pools.remove(host, self.naming.uuid("pool", name)) for name in self.settings.pools)
-        return [name for name in kept if name]
+        for name in self.settings.pools:
+            pools.remove(host, self.naming.uuid("pool", name))
 
     def networked(self, machine: Machine, host: Host) -> tuple[Nic, ...]:
         """The machine's interfaces, completed with what their libvirt networks define."""

@@ -8,9 +8,6 @@ from types import MappingProxyType
 from typing import Any
 from xml.etree import ElementTree as ET
 
-from pgstead.platforms.libvirt.metadata import URI, escaped
-from pgstead.render import render
-
 SEED_DEVICE = "sda"
 OS_DEVICE = "vda"
 DATA_DEVICE = "vdb"
@@ -62,32 +59,9 @@ class Domain:
     wires: Sequence[Wire]
     seed: DomainDisk | None = None
     cpu: str | None = None
-    arch: str | None = None
     machine_type: str | None = None
     watchdog: str | None = None
     metadata: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
-
-
-def domain_xml(domain: Domain) -> str:
-    return render(
-        "pgstead.platforms.libvirt",
-        "domain.xml.j2",
-        name=domain.name,
-        uuid=domain.uuid,
-        title=domain.title,
-        memory=domain.memory,
-        vcpus=domain.vcpus,
-        virt_type=domain.virt_type,
-        disks=domain.disks,
-        wires=domain.wires,
-        seed=domain.seed,
-        cpu=domain.cpu,
-        arch=domain.arch,
-        machine_type=domain.machine_type,
-        watchdog=domain.watchdog,
-        metadata_uri=URI,
-        metadata=escaped(domain.metadata),
-    )
 
 
 def parsed(text: str) -> ET.Element:
@@ -136,11 +110,11 @@ def tray_is_open(tree: ET.Element) -> bool:
 def resized(text: str, *, vcpus: int, memory: int) -> str:
     """The XML of a domain with other processors and memory (MiB); the rest stays."""
     tree = parsed(text)
-    for name, value, unit in (("memory", memory, "MiB"), ("currentMemory", memory, "MiB")):
+    for name in ("memory", "currentMemory"):
         element = tree.find(name)
         if element is not None:
-            element.text = str(value)
-            element.set("unit", unit)
+            element.text = str(memory)
+            element.set("unit", "MiB")
     processors = tree.find("vcpu")
     if processors is not None:
         processors.text = str(vcpus)

@@ -105,18 +105,23 @@ def suspend(host: Host, domain: Any) -> None:
 
 
 def shut_down(host: Host, domain: Any, seconds: float) -> None:
-    """Ask the guest to shut down, and wait until it has. Raises `NotReady`."""
-    name = domain.name()
-    asked = _Asking(domain)
+    """Ask the guest to shut down, repeatedly, and wait until it has. Raises `NotReady`."""
+    name, looks, refused = domain.name(), 0, ""
+
+    def is_off() -> bool:
+        nonlocal looks, refused
+        if not is_on(domain):
+            return True
+        # `wait` pauses for a second at most, so this counts seconds, roughly.
+        if refused or looks % int(ASK_AGAIN) == 0:
+            refused = _ask_to_shut_down(domain)
+        looks += 1
+        return False
+
+    what = f"{name} on {host.name} to shut down"
     with explained(f"shutdown of {name}", host.name):
         try:
-            wait(
-                lambda: True if not is_on(domain) else asked.again(),
-                deadline=seconds,
-                what=f"{name} on {host.name} to shut down",
-                error=lambda: asked.refused,
-                interval=(0.1, 1.0),
-            )
+            wait(is_off, deadline=seconds, what=what, error=lambda: refused, interval=(0.1, 1.0))
         except NotReady as error:
             raise NotReady(
                 error.message,
@@ -124,27 +129,16 @@ def shut_down(host: Host, domain: Any, seconds: float) -> None:
             ) from None
 
 
-class _Asking:
-    """Asks a guest to shut down, repeatedly."""
-
-    def __init__(self, domain: Any) -> None:
-        self._domain = domain
-        self._count = 0
-        self.refused = ""
-
-    def again(self) -> None:
-        # `wait` pauses for a second at most, so this counts seconds, roughly.
-        if self.refused or self._count % int(ASK_AGAIN) == 0:
-            self.refused = ""
-            try:
-                self._domain.shutdown()
-            except libvirt.libvirtError as error:
-                # A container that has just started cannot be asked yet.
-                if error.get_error_code() == libvirt.VIR_ERR_OPERATION_INVALID:
-                    self.refused = str(error)
-                elif is_on(self._domain):
-                    raise
-        self._count += 1
+def _ask_to_shut_down(domain: Any) -> str:
+    """Gives why it cannot be asked yet, like a container that has just started; else nothing."""
+    try:
+        domain.shutdown()
+    except libvirt.libvirtError as error:
+        if error.get_error_code() == libvirt.VIR_ERR_OPERATION_INVALID:
+            return str(error)
+        if is_on(domain):
+            raise
+    return ""
 
 
 def cut_off(host: Host, domain: Any) -> None:

@@ -7,8 +7,11 @@ import secrets
 from collections.abc import Mapping
 from typing import Any
 from xml.etree.ElementTree import Element
+from xml.sax.saxutils import escape
 
 import libvirt
+
+from pgstead.platforms.libvirt.domain_xml import parsed
 
 URI = "urn:pgstead:machine:1"
 BOOT_URI = "urn:pgstead:boot:1"
@@ -25,7 +28,7 @@ def of_domain(domain: Any, uri: str = URI) -> dict[str, Any]:
         )
     except libvirt.libvirtError:
         return {}
-    return parse(text)
+    return _values(parsed(text).text)
 
 
 def label_of(domain: Any) -> str:
@@ -50,13 +53,6 @@ def of_tree(tree: Element) -> dict[str, Any]:
     return {} if found is None else _values(found.text)
 
 
-def parse(text: str) -> dict[str, Any]:
-    """The values of a metadata element."""
-    from xml.etree import ElementTree as ET  # noqa: PLC0415 - its text is libvirt's own
-
-    return _values(ET.fromstring(text).text)  # noqa: S314 - as above
-
-
 def mark_of_boot(domain: Any) -> str:
     """A mark on a running domain, which ends with it; whoever asks first creates it.
 
@@ -76,8 +72,6 @@ def mark_of_boot(domain: Any) -> str:
 
 
 def _boot(domain: Any) -> str:
-    from xml.etree import ElementTree as ET  # noqa: PLC0415 - its text is libvirt's own
-
     try:
         text = domain.metadata(
             libvirt.VIR_DOMAIN_METADATA_ELEMENT, BOOT_URI, libvirt.VIR_DOMAIN_AFFECT_LIVE
@@ -86,13 +80,12 @@ def _boot(domain: Any) -> str:
         if error.get_error_code() == libvirt.VIR_ERR_NO_DOMAIN_METADATA:
             return ""
         raise
-    return ET.fromstring(text).text or ""  # noqa: S314 - as above
+    return parsed(text).text or ""
 
 
 def escaped(values: Mapping[str, Any]) -> str:
     """The values as text in XML."""
-    text = json.dumps(dict(values), sort_keys=True)
-    return text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    return escape(json.dumps(dict(values), sort_keys=True))
 
 
 def _values(text: str | None) -> dict[str, Any]:

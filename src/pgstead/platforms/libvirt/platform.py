@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -18,7 +18,7 @@ from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.inside import missing_disk
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.placement import spread
-from pgstead.platforms.guests.records import data_is_given, nothing_recorded, record_of
+from pgstead.platforms.guests.records import data_is_given
 from pgstead.platforms.guests.running_machine import restart, wait_answers
 from pgstead.platforms.guests.ssh import forget
 from pgstead.platforms.guests.steps import SHUTDOWN_SECONDS
@@ -34,6 +34,7 @@ from pgstead.platforms.libvirt.observe import find_machines, find_reachable, obs
 from pgstead.platforms.libvirt.reach import reach_of
 from pgstead.platforms.libvirt.steps import Changing, Making, remove
 from pgstead.reach.base import Reach
+from pgstead.spec.libvirt import LibvirtHost
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
 
 ONLY_HOST = "host"
@@ -60,7 +61,7 @@ class LibvirtPlatform:
         *,
         secret: Callable[[str], str],
         folder: Path,
-        recorded: Callable[[], Mapping[str, Recorded]] = nothing_recorded,
+        recorded: Callable[[], Mapping[str, Recorded]] = dict,
         reach: ReachOf | None = None,
     ) -> None:
         naming = Naming(stack_name, stack_id, settings.name_prefix)
@@ -95,23 +96,8 @@ class LibvirtPlatform:
         known, recorded = tuple(machines), self.deployment.recorded()
         placed = spread(known, self.deployment.hosts.names, recorded, key="host")
         return tuple(
-            self._resource(machine, placed[machine.name], digest, recorded) for machine in known
-        )
-
-    def _resource(
-        self, machine: Machine, host: str, digest: Digest, recorded: Mapping[str, Recorded]
-    ) -> Resource:
-        deployment = self.deployment
-        real = resources.complete(
-            machine, deployment.settings, deployment.hosts.get(host), deployment.naming
-        )
-        return resources.resource(
-            real,
-            host,
-            deployment.naming,
-            digest,
-            sees_inside=deployment.reach_of is not None,
-            recorded=recorded.get(f"{attributes.KIND}.{machine.name}"),
+            resources.resource(one, self.deployment, placed[one.name], digest, recorded)
+            for one in known
         )
 
     def image_release(self, machine: Machine) -> str:
@@ -157,9 +143,9 @@ class LibvirtPlatform:
 
     def set_label(self, machine: str, text: str) -> None:
         """Write it into the domain's metadata."""
-        place = self._record(machine).place
-        with explained(f"metadata of {machine}", self.deployment.host(place).name):
-            metadata.set_label(self.deployment.domain(place), text)
+        host, domain = self.deployment.locate(machine)
+        with explained(f"metadata of {machine}", host.name):
+            metadata.set_label(domain, text)
 
     def create(self, resource: Resource, bindings: Mapping[str, str]) -> Steps:
         """Create disks and domain, and wait for the first boot; existing disks are kept."""
@@ -192,16 +178,12 @@ class LibvirtPlatform:
         if data_is_given(known, machine):
             return None
         record = known.get(f"{attributes.KIND}.{machine}")
-        return record is not None and "host" in record.place and self._holds(record)
-
-    def _holds(self, record: Recorded) -> bool:
-        return data_volumes.holds(self.deployment, record.place)
+        place = record.place if record else {}
+        return "host" in place and data_volumes.holds(self.deployment, place)
 
     def reach(self, machine: str) -> Reach:
-        record = self._record(machine)
-        domain = self.deployment.domain(record.place)
-        user = str(metadata.of_domain(domain).get("user") or self.deployment.settings.admin.user)
-        found = self.deployment.reach(machine, str(record.place["address"]), user, domain)
+        place = self.deployment.place(machine)
+        found = self.deployment.reach(place, self.deployment.domain(place))
         if found is None:
             raise PlatformError(
                 f"pgstead has no access to {machine} (platform.reach is none)",
@@ -216,16 +198,13 @@ class LibvirtPlatform:
         )
 
     def start(self, machine: str) -> None:
-        place = self._record(machine).place
-        host, domain = self.deployment.host(place), self.deployment.domain(place)
-        domains.start(host, domain)
+        domains.start(*self.deployment.locate(machine))
         if self.deployment.reach_of is not None:
             wait_answers(self.reach(machine), machine, self.deployment.settings.boot_deadline)
 
     def stop(self, machine: str) -> None:
         """Shut a machine down cleanly; it stays off until `start` or `up`."""
-        place = self._record(machine).place
-        host, domain = self.deployment.host(place), self.deployment.domain(place)
+        host, domain = self.deployment.locate(machine)
         if domains.is_on(domain):
             domains.shut_down(host, domain, SHUTDOWN_SECONDS)
 
@@ -234,21 +213,20 @@ class LibvirtPlatform:
 
     def power(self, machine: str) -> Power:
         """Whether the domain runs, and which boot it is."""
-        place = self._record(machine).place
-        host, domain = self.deployment.host(place), self.deployment.domain(place)
+        host, domain = self.deployment.locate(machine)
         with explained(f"inspection of {machine}", host.name):
             if not domains.is_on(domain):
                 return Power(on=False)
             return Power(on=True, boot=domains.boot(domain))
 
-    @contextmanager
-    def watch(self, machines: Collection[str], changed: Callable[[], None]) -> Iterator[None]:
+    def watch(
+        self, machines: Collection[str], changed: Callable[[], None]
+    ) -> AbstractContextManager[None]:
         """Call `changed` when one of these domains starts, ends or is suspended."""
         known, hosts = self.deployment.recorded(), self.deployment.hosts
         records = (known.get(f"{attributes.KIND}.{name}") for name in machines)
         places = [one.place for one in records if one and one.place.get("host") in hosts]
-        with heard([(hosts.get(one["host"]), str(one["uuid"])) for one in places], changed):
-            yield
+        return heard([(hosts.get(one["host"]), str(one["uuid"])) for one in places], changed)
 
     def trouble(self) -> str:
         """Nothing is shared: guests manage their services themselves, and hosts their guests."""
@@ -256,66 +234,51 @@ class LibvirtPlatform:
 
     def power_off(self, machine: str, boot: str) -> None:
         """Force the domain off. Raises `Refused` if it has been restarted since that boot."""
-        place = self._record(machine).place
-        host, domain = self.deployment.host(place), self.deployment.domain(place)
-        with explained(f"inspection of {machine}", host.name):
-            if not domains.is_on(domain):
-                return
-            if domains.boot(domain) != boot:
-                raise Refused(f"{machine} was restarted in the meantime")
-        domains.cut_off(host, domain)
+        host, domain = self.deployment.locate(machine)
+        if _is_on_since(host, domain, machine, boot):
+            domains.cut_off(host, domain)
 
-    def breaking(self) -> GuestBreaking:
+    def breaking(self) -> DomainBreaking:
         """Ways to break machines: from the inside, and by suspending their domains."""
-        suspender = DomainSuspender(self.deployment, lambda machine: self._record(machine).place)
-        return GuestBreaking(self.reach, suspender)
-
-    def _record(self, machine: str) -> Recorded:
-        return record_of(self.deployment.recorded(), machine, "host")
+        return DomainBreaking(self.reach, self.deployment)
 
 
 @dataclass(frozen=True)
-class DomainSuspender:
-    """Implements `guests.breaking.Suspender`; `place` gives a machine's record by its name."""
+class DomainBreaking(GuestBreaking):
+    """Implements `platforms.faults.Breaking`."""
 
     deployment: Deployment
-    place: Callable[[str], Mapping[str, Any]]
 
     def own_clock(self, machine: str) -> bool:
         """A container has its host's clock."""
-        return driver_of(self.deployment.host(self.place(machine))).own_kernel
+        return driver_of(self.deployment.host(self.deployment.place(machine))).own_kernel
 
-    def suspend(self, machine: str, boot: str) -> None:
+    def freeze(self, machine: str, boot: str) -> None:
         """Suspend the domain. Raises `Refused` if it is off, or was restarted since that boot."""
-        place = self.place(machine)
-        host, domain = self.deployment.host(place), self.deployment.domain(place)
-        with explained(f"inspection of {machine}", host.name):
-            if not domains.is_on(domain):
-                raise Refused(f"{machine} is off and cannot be frozen")
-            if domains.boot(domain) != boot:
-                raise Refused(f"{machine} was restarted in the meantime")
+        host, domain = self.deployment.locate(machine)
+        if not _is_on_since(host, domain, machine, boot):
+            raise Refused(f"{machine} is off and cannot be frozen")
         domains.suspend(host, domain)
 
-    def resume(self, machine: str) -> None:
+    def thaw(self, machine: str) -> None:
         """Resume a suspended domain; one that is off stays off."""
-        place = self.place(machine)
-        host, domain = self.deployment.host(place), self.deployment.domain(place)
+        host, domain = self.deployment.locate(machine)
         if domains.is_on(domain):
             domains.start(host, domain)
 
 
+def _is_on_since(host: Host, domain: Any, machine: str, boot: str) -> bool:
+    """Whether the domain is on. Raises `Refused` if it has been restarted since that boot."""
+    with explained(f"inspection of {machine}", host.name):
+        is_on = domains.is_on(domain)
+        if is_on and domains.boot(domain) != boot:
+            raise Refused(f"{machine} was restarted in the meantime")
+        return is_on
+
+
 def hosts_of(settings: Settings) -> dict[str, Host]:
     """The hosts that a stack file names, by name; one that has no name is called `host`."""
-    if not settings.hosts:
-        one = Host(
-            ONLY_HOST,
-            settings.uri,
-            settings.pool,
-            settings.network,
-            settings.macvtap,
-            settings.image,
-        )
-        return {ONLY_HOST: one}
+    hosts = settings.hosts or {ONLY_HOST: LibvirtHost(uri=settings.uri)}
     return {
         name: Host(
             name,
@@ -325,5 +288,5 @@ def hosts_of(settings: Settings) -> dict[str, Host]:
             host.macvtap or (None if host.network else settings.macvtap),
             host.image or settings.image,
         )
-        for name, host in settings.hosts.items()
+        for name, host in hosts.items()
     }

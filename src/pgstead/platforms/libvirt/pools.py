@@ -34,8 +34,8 @@ def make(host: Host, name: str, uuid: str, path: str) -> None:
         there.create()
 
 
-def remove(host: Host, uuid: str) -> str | None:
-    """Remove a pool that the stack created; if it is not empty, keep it and give its name."""
+def remove(host: Host, uuid: str) -> None:
+    """Remove a pool that the stack created, unless it still holds a volume."""
     with explained("removal of a storage pool", host.name):
         for each in host.connection.listAllStoragePools():
             if each.UUIDString() != uuid:
@@ -43,7 +43,6 @@ def remove(host: Host, uuid: str) -> str | None:
             if each.isActive():
                 volumes.refresh(each)
                 if each.listAllVolumes():
-                    return str(each.name())
+                    return
                 each.destroy()
             each.undefine()
-    return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Mapping
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -12,21 +13,9 @@ from pgstead.machine import Capacity, Disk, Machine, Nic, OnChange
 from pgstead.platforms import software
 from pgstead.platforms.base import Digest
 from pgstead.platforms.cloud_init import conventional
-from pgstead.platforms.guests.attributes import (
-    ADMIN,
-    IMAGE,
-    INTERFACES,
-    OFF,
-    ON,
-    POWER,
-    admin,
-    data_disk,
-    data_room,
-    inside,
-    machine_resource,
-    sizes,
-)
+from pgstead.platforms.guests import attributes
 from pgstead.platforms.libvirt.connection import Host
+from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.names import Naming
 from pgstead.spec.libvirt import LibvirtPlatform
@@ -38,12 +27,13 @@ def complete(machine: Machine, settings: LibvirtPlatform, host: Host, naming: Na
     """The machine with real paths, and with the platform's settings where it has none."""
     real = conventional(machine)
     guest = real.guest
-    admin = guest.admin
+    admin, data_disk = guest.admin, attributes.data_disk(real, settings.data_size)
+    nics = enumerate(guest.nics or (Nic(real.address),))
     whole = replace(
         guest,
         os_disk=_os_disk(guest.os_disk, settings, host),
-        data_disk=_data_disk(real, settings, host),
-        nics=_nics(real, settings, host, naming),
+        data_disk=data_disk and replace(data_disk, pool=data_disk.pool or host.pool),
+        nics=tuple(_nic(nic, n, naming.mac(real.name, n), settings, host) for n, nic in nics),
         admin=replace(
             admin,
             user=admin.user or settings.admin.user,
@@ -65,30 +55,13 @@ def _os_disk(disk: Disk, settings: LibvirtPlatform, host: Host) -> Disk:
     )
 
 
-def _data_disk(machine: Machine, settings: LibvirtPlatform, host: Host) -> Disk | None:
-    disk = data_disk(machine, settings.data_size)
-    return None if disk is None else replace(disk, pool=disk.pool or host.pool)
-
-
-def _nics(
-    machine: Machine, settings: LibvirtPlatform, host: Host, naming: Naming
-) -> tuple[Nic, ...]:
-    given = machine.guest.nics or (Nic(machine.address),)
-    return tuple(
-        _nic(nic, number, machine.name, settings, host, naming=naming)
-        for number, nic in enumerate(given)
-    )
-
-
-def _nic(
-    nic: Nic, number: int, name: str, settings: LibvirtPlatform, host: Host, *, naming: Naming
-) -> Nic:
+def _nic(nic: Nic, number: int, mac: str, settings: LibvirtPlatform, host: Host) -> Nic:
     free = (nic.network_id, nic.network_name, nic.macvtap) == (None, None, None)
     return replace(
         nic,
         macvtap=host.macvtap if free else nic.macvtap,
         network_name=host.network if free and not host.macvtap else nic.network_name,
-        mac=(nic.mac or naming.mac(name, number)).lower(),
+        mac=(nic.mac or mac).lower(),
         prefix_length=nic.prefix_length or settings.prefix_length,
         gateway=nic.gateway or (settings.gateway if number == 0 else None),
         dns_servers=nic.dns_servers or settings.dns_servers,
@@ -97,18 +70,24 @@ def _nic(
 
 def resource(
     machine: Machine,
+    deployment: Deployment,
     host: str,
-    naming: Naming,
     digest: Digest,
-    *,
-    sees_inside: bool,
-    recorded: Recorded | None,
+    records: Mapping[str, Recorded],
 ) -> Resource:
-    attributes = {
-        **_outside(machine, digest, recorded),
-        **inside(machine, digest, sees_inside=sees_inside),
+    """The resource of a machine, completed for that host."""
+    whole = complete(machine, deployment.settings, deployment.hosts.get(host), deployment.naming)
+    guest, recorded = whole.guest, records.get(f"{attributes.KIND}.{machine.name}")
+    own = {
+        VCPUS: Attribute(guest.size.vcpus, OnChange.RESTART, "processors"),
+        MEMORY: Attribute(guest.size.memory, OnChange.RESTART, "memory in MiB"),
+        AUTOSTART: Attribute(guest.autostart, OnChange.RELOAD, "start with its host"),
     }
-    return machine_resource(machine, attributes, _place(machine, host, naming))
+    found = attributes.outside(
+        whole, digest, recorded, image=image(whole, recorded), interfaces=interfaces(whole), own=own
+    )
+    found |= attributes.inside(whole, digest, sees_inside=deployment.reach_of is not None)
+    return attributes.machine_resource(whole, found, _place(whole, host, deployment.naming))
 
 
 def _place(machine: Machine, host: str, naming: Naming) -> dict[str, Any]:
@@ -130,22 +109,6 @@ def _place(machine: Machine, host: str, naming: Naming) -> dict[str, Any]:
     }
 
 
-def _outside(machine: Machine, digest: Digest, recorded: Recorded | None) -> dict[str, Attribute]:
-    guest = machine.guest
-    found = {
-        IMAGE: Attribute(image(machine, recorded), OnChange.REPLACE, "image"),
-        INTERFACES: Attribute(
-            interfaces(machine), OnChange.REPLACE, "network interfaces", hidden=True
-        ),
-        ADMIN: Attribute(admin(machine, digest), OnChange.REPLACE, "first user", hidden=True),
-        VCPUS: Attribute(guest.size.vcpus, OnChange.RESTART, "processors"),
-        MEMORY: Attribute(guest.size.memory, OnChange.RESTART, "memory in MiB"),
-        AUTOSTART: Attribute(guest.autostart, OnChange.RELOAD, "start with its host"),
-        POWER: Attribute(ON if guest.running else OFF, OnChange.RESTART, "power"),
-    }
-    return found | sizes(machine, recorded)
-
-
 def capacity(machine: Machine, recorded: Recorded | None) -> Capacity:
     """Of a complete machine: the lower of what it has and what it will get."""
 
@@ -153,15 +116,15 @@ def capacity(machine: Machine, recorded: Recorded | None) -> Capacity:
         has = recorded.values.get(key) if recorded else None
         return min(has, wanted) if isinstance(has, int) else wanted
 
-    size = machine.guest.size
-    return Capacity(lower(MEMORY, size.memory), lower(VCPUS, size.vcpus), data_room(machine))
+    size, room = machine.guest.size, attributes.data_room(machine)
+    return Capacity(lower(MEMORY, size.memory), lower(VCPUS, size.vcpus), room)
 
 
 def image(machine: Machine, recorded: Recorded | None = None) -> str:
     """What the system disk is made from; the same file under another path counts as unchanged."""
     disk = machine.guest.os_disk
     wanted = disk.volume_id or disk.base or ""
-    before = recorded.values.get(IMAGE) if recorded else None
+    before = recorded.values.get(attributes.IMAGE) if recorded else None
     if not isinstance(before, str) or not (wanted.startswith("/") and before.startswith("/")):
         return wanted
     return before if os.path.realpath(before) == os.path.realpath(wanted) else wanted

@@ -7,6 +7,7 @@ are removed.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,25 +15,23 @@ from typing import Any
 import libvirt
 
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
-from pgstead.errors import NotReady, PlatformError, Refused
+from pgstead.errors import NotReady, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.cloud_init import FirstBoot
 from pgstead.platforms.guests import attributes
-from pgstead.platforms.guests.attributes import DATA_DISK
-from pgstead.platforms.guests.steps import SoftwareUpdate, settle, shutdown_seconds
-from pgstead.platforms.libvirt import (
-    data,
-    definition,
-    domains,
-    metadata,
-    networks,
-    resources,
-    volumes,
+from pgstead.platforms.guests.steps import (
+    SoftwareUpdate,
+    cannot_shrink,
+    fate,
+    let_go,
+    refuse_lost_data,
+    settle,
+    shutdown_seconds,
+    sized_disk,
 )
 from pgstead.platforms.libvirt import data as volumes_of_data
-from pgstead.platforms.libvirt.connection import Host
+from pgstead.platforms.libvirt import definition, domains, metadata, networks, resources, volumes
 from pgstead.platforms.libvirt.console import Console
-from pgstead.platforms.libvirt.definition import Parts
 from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.platforms.libvirt.domain_xml import (
     DATA_DEVICE,
@@ -42,35 +41,53 @@ from pgstead.platforms.libvirt.domain_xml import (
     DomainDisk,
     resized,
 )
-from pgstead.platforms.libvirt.drivers import Driver, driver_of
+from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.platforms.libvirt.names import DATA_SERIAL, OS_SERIAL
 from pgstead.platforms.libvirt.running_domain import RunningDomain
 from pgstead.platforms.libvirt.volumes import GIB, Volume
-from pgstead.reach.guest import GuestReach
 
 
-class Making:
+class _MachineSteps:
+    """What the steps that create and change one machine have in common."""
+
+    def __init__(self, deployment: Deployment, resource: Resource) -> None:
+        self.deployment, self.resource = deployment, resource
+        self.machine: Machine = resource.body
+        self.place = resource.place
+        self.host = deployment.host(resource.place)
+
+    def wait_ready(self) -> None:
+        """Wait until it answers and its services are ready."""
+        guest = self._guest()
+        guest.wait_reached(self.deployment.settings.boot_deadline)
+        settle(guest, self.resource)
+        guest.wait_ready(self.machine.software.services)
+
+    def _guest(self) -> RunningDomain:
+        return self.deployment.guest(self.resource)
+
+    def _existing(self, disk: Disk) -> Volume:
+        assert disk.volume_id is not None  # noqa: S101 - the callers looked
+        return volumes.existing(self.host, disk.pool or self.host.pool, disk.volume_id)
+
+    def _own_volume(self, use: str) -> tuple[str, str]:
+        own = volumes_of_data.own(self.host, self.place, use)
+        assert own is not None  # noqa: S101 - `resources.complete` names one wherever none is given
+        return own
+
+
+class Making(_MachineSteps):
     """Creates one machine on its host."""
 
     def __init__(
         self, deployment: Deployment, resource: Resource, bindings: Mapping[str, str]
     ) -> None:
-        self.deployment, self.resource, self.bindings = deployment, resource, bindings
-        self.machine: Machine = resource.body
-        self.place = resource.place
+        super().__init__(deployment, resource)
+        self.bindings, self.driver = bindings, driver_of(self.host)
         self.uuid = str(self.place["uuid"])
         self.domain_name = str(self.place["domain"])
         self._console: Console | None = None
-
-    @property
-    def host(self) -> Host:
-        return self.deployment.host(self.place)
-
-    @property
-    def driver(self) -> Driver:
-        """What differs for its kind of machine."""
-        return driver_of(self.host)
 
     def steps(self) -> Steps:
         """Disks, definition, start, first boot, and cleaning up after it."""
@@ -107,11 +124,8 @@ class Making:
         if domains.is_on(domain):
             domains.cut_off(self.host, domain)
         domains.undefine(self.host, domain)
-        self._remove_own("os")
-
-    def _remove_own(self, use: str) -> None:
-        if use in self.place["volumes"]:
-            volumes.remove(self.host, *self.place["volumes"][use])
+        if "os" in self.place["volumes"]:
+            volumes.remove(self.host, *self._own_volume("os"))
 
     def _system_disk(self) -> Volume:
         disk = self.machine.guest.os_disk
@@ -147,30 +161,13 @@ class Making:
             return None
         if disk.volume_id is not None:
             return self._existing(disk)
-        own = data.own(self.host, self.place, data.DATA)
-        assert own is not None  # noqa: S101 - `resources.complete` names one wherever none is given
-        pool, name = own
+        pool, name = self._own_volume(volumes_of_data.DATA)
         found = volumes.find(self.host, pool, name)
         if found is not None:
             return found
-        self._refuse_lost_data(f"{pool}/{name}")
+        volume = f"the data disk of {self.machine.name} ({pool}/{name})"
+        refuse_lost_data(self.resource, self.deployment.recorded(), volume)
         return self.driver.make(self.host, pool, name, disk.size)
-
-    def _refuse_lost_data(self, volume: str) -> None:
-        """Refuse if lost data cannot be copied from other members: a standalone server has none."""
-        known = self.deployment.recorded().get(self.resource.address)
-        # The record's values are from when it was last ready, whatever is happening to it now.
-        if known is not None and DATA_DISK in known.values and self.resource.only_copy:
-            raise Refused(
-                f"the data disk of {self.machine.name} ({volume}) is gone, and with it the only"
-                " copy of its data",
-                hint="restore the volume; to start without the data, remove the module, run"
-                " `pgstead up`, and add it again",
-            )
-
-    def _existing(self, disk: Disk) -> Volume:
-        assert disk.volume_id is not None  # noqa: S101 - the callers looked
-        return volumes.existing(self.host, disk.pool or self.host.pool, disk.volume_id)
 
     # -- definition
 
@@ -191,14 +188,15 @@ class Making:
 
     def _domain(self, seed: Volume) -> Domain:
         host = self.host
-        parts = Parts(
+        return definition.domain(
+            self.deployment,
+            self.resource,
             disks=self._disks(),
             wires=[networks.wire(host, nic) for nic in self.machine.guest.nics],
             seed=DomainDisk(seed.pool, seed.name, seed.format, SEED_DEVICE, "", path=seed.path),
             virt_type=self.deployment.virt_type(host),
             mark=self._seed_mark(),
         )
-        return definition.domain(self.deployment, self.resource, parts)
 
     def _disks(self) -> list[DomainDisk]:
         """The machine's disks, the system's first."""
@@ -232,9 +230,8 @@ class Making:
         """Wait until cloud-init has succeeded; if it fails, report its errors."""
         if self._is_set_up():
             return
-        domain = self.deployment.domain(self.place)
-        console = self._console or Console(self.host.connection, domain)
-        guest = self.deployment.guest(self.resource, domain)
+        guest = self._guest()
+        console = self._console or Console(self.host.connection, guest.domain)
         try:
             guest.wait_booted(console, self.deployment.settings.boot_deadline)
             guest.wait_first_boot(console, self.deployment.settings.cloud_init_deadline)
@@ -247,13 +244,6 @@ class Making:
         domain = self.deployment.domain(self.place)
         self.driver.eject(self.host, domain)
         volumes.remove(self.host, *self.place["volumes"]["seed"])
-
-    def wait_ready(self) -> None:
-        """Wait until it answers and its services are ready."""
-        guest = self.deployment.guest(self.resource)
-        guest.wait_reached(self.deployment.settings.boot_deadline)
-        settle(guest, self.resource)
-        guest.wait_ready(self.machine.software.services)
 
     def _is_set_up(self) -> bool:
         """Whether it exists and its first boot has ended: then that boot's disk is gone."""
@@ -269,13 +259,11 @@ def _disk(
     )
 
 
-class Changing:
+class Changing(_MachineSteps):
     """Changes one machine."""
 
     def __init__(self, deployment: Deployment, resource: Resource) -> None:
-        self.deployment, self.resource = deployment, resource
-        self.machine: Machine = resource.body
-        self.host = deployment.host(resource.place)
+        super().__init__(deployment, resource)
         self.software = SoftwareUpdate(resource, self._guest)
 
     def steps(self, changed: Mapping[str, OnChange]) -> Steps:
@@ -283,11 +271,9 @@ class Changing:
         name = self.machine.name
         if resources.AUTOSTART in changed:
             yield Step(f"set whether {name} starts with its host", self._autostart)
-        for key in (attributes.OS_DISK, attributes.DATA_DISK):
+        for key, use in attributes.DISKS.items():
             if key in changed:
-                yield Step(
-                    f"grow the {key.partition(':')[2]} disk of {name}", partial(self._grow, key)
-                )
+                yield Step(f"grow the {use} disk of {name}", partial(self._grow, key))
         if not self.machine.guest.running:
             yield Step(f"shut {name} down", self._shut_down, stops=EVERY_SERVICE)
             return
@@ -308,18 +294,18 @@ class Changing:
         elif software:
             yield from self.software.steps(software)
             return
-        yield Step(f"wait until {name} is ready", self._wait_ready)
+        yield Step(f"wait until {name} is ready", self.wait_ready)
 
     # -- from outside
 
     def _autostart(self) -> None:
-        domain = self.deployment.domain(self.resource.place)
+        domain = self.deployment.domain(self.place)
         with explained(f"autostart of {self.machine.name}", self.host.name):
             domain.setAutostart(int(self.machine.guest.autostart))
 
     def _resize(self) -> None:
         """Change its definition; this takes effect at its next start."""
-        domain = self.deployment.domain(self.resource.place)
+        domain = self.deployment.domain(self.place)
         size = self.machine.guest.size
         inactive = libvirt.VIR_DOMAIN_XML_INACTIVE | libvirt.VIR_DOMAIN_XML_SECURE
         with explained(f"size of {self.machine.name}", self.host.name):
@@ -328,66 +314,31 @@ class Changing:
 
     def _grow(self, key: str) -> None:
         """Grow the disk, then its file system. Raises `Refused` for a smaller size."""
-        is_data = key == attributes.DATA_DISK
-        guest = self.machine.guest
-        disk = guest.data_disk if is_data else guest.os_disk
-        assert disk is not None  # noqa: S101 - the key exists only if the disk does
-        assert disk.size is not None  # noqa: S101 - as above
-        volume = self._volume(disk, "data" if is_data else "os")
-        grow_volume(self, volume, disk, DATA_DEVICE if is_data else OS_DEVICE)
-        if not domains.is_on(self.deployment.domain(self.resource.place)):
-            return
-        there = self._guest()
-        if there.reach is None:
-            return
-        if not is_data:
-            there.grow_root(disk.size)
-        elif disk.mount:
-            there.grow(disk.mount, disk.size)
-
-    def _volume(self, disk: Disk, use: str) -> Volume:
+        disk, size = sized_disk(self.machine, key)
         if disk.volume_id is not None:
-            return volumes.existing(self.host, disk.pool or self.host.pool, disk.volume_id)
-        own = data.own(self.host, self.resource.place, use)
-        assert own is not None  # noqa: S101 - `resources.complete` chooses one if none is given
-        return volumes.existing(self.host, *own)
+            volume = self._existing(disk)
+        else:
+            volume = volumes.existing(self.host, *self._own_volume(attributes.DISKS[key]))
+        if size * GIB < volume.capacity:
+            raise cannot_shrink(self.machine.name, disk, volume.capacity / GIB)
+        domain = self.deployment.domain(self.place)
+        with explained(f"growth of {volume.name}", self.host.name):
+            if domains.is_on(domain):
+                device = DATA_DEVICE if key == attributes.DATA_DISK else OS_DEVICE
+                # This also tells the machine about a volume that somebody else has grown.
+                domain.blockResize(device, size * GIB, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES)
+            elif size * GIB > volume.capacity:
+                volume.handle.resize(size * GIB, 0)
+        if domains.is_on(domain):
+            self._guest().grow(key, disk.mount, size)
 
     def _start(self) -> None:
-        domains.start(self.host, self.deployment.domain(self.resource.place))
+        domains.start(self.host, self.deployment.domain(self.place))
 
     def _shut_down(self) -> None:
-        domain = self.deployment.domain(self.resource.place)
+        domain = self.deployment.domain(self.place)
         if domains.is_on(domain):
             domains.shut_down(self.host, domain, shutdown_seconds(self.machine))
-
-    def _wait_ready(self) -> None:
-        guest = self._guest()
-        guest.wait_reached(self.deployment.settings.boot_deadline)
-        settle(guest, self.resource)
-        guest.wait_ready(self.machine.software.services)
-
-    def _guest(self) -> RunningDomain:
-        return self.deployment.guest(self.resource)
-
-
-def grow_volume(change: Changing, volume: Volume, disk: Disk, device: str) -> None:
-    """Grow a volume to its disk's wanted size. Raises `Refused` if it is larger."""
-    assert disk.size is not None  # noqa: S101 - the caller looked
-    wanted = disk.size * GIB
-    has = volumes.capacity(volume)
-    if wanted < has:
-        raise Refused(
-            f"the {disk.name} disk of {change.machine.name} has {has / GIB:g} GiB and cannot"
-            f" shrink to {disk.size} GiB without losing what is on it",
-            hint=f"set its size to {-(-has // GIB)} GiB",
-        )
-    domain = change.deployment.domain(change.resource.place)
-    with explained(f"growth of {volume.name}", change.host.name):
-        if domains.is_on(domain):
-            # This also tells the machine about a volume that somebody else has grown.
-            domain.blockResize(device, wanted, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES)
-        elif wanted > has:
-            volume.handle.resize(wanted, 0)
 
 
 SECONDS = 120.0
@@ -401,62 +352,36 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
     name = str(place.get("machine", recorded.address))
     if "host" not in place:  # nothing was created
         return
-    own: Mapping[str, list[str]] = place["volumes"]
-
-    def stop() -> None:
-        domain = _own(deployment, place)
-        if domain is not None and domains.is_on(domain):
-            _let_go(deployment, place, domain)
-            _end(deployment, place, domain, cleanly=data is not Data.DELETE)
+    host, uuid = deployment.host(place), str(place["uuid"])
 
     def undefine() -> None:
-        domain = _own(deployment, place)
+        domain = domains.find(host, uuid)
         if domain is not None:
-            domains.undefine(deployment.host(place), domain)
+            domains.undefine(host, domain)
 
     def delete_volumes() -> None:
         if data is Data.ASIDE:
             volumes_of_data.put_aside(deployment, place)
-        for use in own:
-            where = volumes_of_data.own(deployment.host(place), place, use)
+        for use in place["volumes"]:
+            where = volumes_of_data.own(host, place, use)
             if where and (use != volumes_of_data.DATA or data is Data.DELETE):
-                volumes.remove(deployment.host(place), *where)
+                volumes.remove(host, *where)
 
-    yield Step(f"stop {name}", stop, stops=EVERY_SERVICE)
+    yield Step(f"stop {name}", partial(_stop, deployment, place, data), stops=EVERY_SERVICE)
     yield Step(f"remove {name}", undefine)
-    yield Step(f"delete the volumes of {name}{_fate(deployment, place, data)}", delete_volumes)
+    kept = volumes_of_data.own(host, place, volumes_of_data.DATA)
+    stays = fate(data, "/".join(kept)) if kept and data is not Data.DELETE else ""
+    yield Step(f"delete the volumes of {name}{stays}", delete_volumes)
 
 
-def _fate(deployment: Deployment, place: Mapping[str, Any], data: Data) -> str:
-    where = volumes_of_data.own(deployment.host(place), place, volumes_of_data.DATA)
-    if where is None or data is Data.DELETE:
-        return ""
-    stays = f"; its data stays in {'/'.join(where)}"
-    return f"{stays}, and is not used again" if data is Data.ASIDE else stays
-
-
-def _let_go(deployment: Deployment, place: Mapping[str, Any], domain: Any) -> None:
-    """Close the connection into the machine; otherwise it may take a minute to time out."""
-    way = deployment.reach(
-        str(place["machine"]), str(place["address"]), _user(deployment, domain), domain
-    )
-    if isinstance(way, GuestReach):
-        way.close()
-
-
-def _user(deployment: Deployment, domain: Any) -> str:
-    return str(metadata.of_domain(domain).get("user") or deployment.settings.admin.user)
-
-
-def _own(deployment: Deployment, place: Mapping[str, Any]) -> Any | None:
-    return domains.find(deployment.host(place), str(place["uuid"]))
-
-
-def _end(deployment: Deployment, place: Mapping[str, Any], domain: Any, *, cleanly: bool) -> None:
+def _stop(deployment: Deployment, place: Mapping[str, Any], data: Data) -> None:
     host = deployment.host(place)
-    if cleanly:
-        try:
-            return domains.shut_down(host, domain, SECONDS)
-        except NotReady:
-            pass  # its time is over
-    return domains.cut_off(host, domain)
+    domain = domains.find(host, str(place["uuid"]))
+    if domain is None or not domains.is_on(domain):
+        return
+    let_go(deployment.reach(place, domain))
+    if data is not Data.DELETE:
+        with suppress(NotReady):  # its time is over
+            domains.shut_down(host, domain, SECONDS)
+            return
+    domains.cut_off(host, domain)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
@@ -89,6 +90,13 @@ def find(host: Host, pool_name: str, name: str) -> Volume | None:
     return _volume(pool_name, found[name]) if name in found else None
 
 
+def listed(host: Host) -> list[tuple[str, str]]:
+    """Pool and name of every volume in the active pools, sorted."""
+    with explained("list of volumes", host.name):
+        pools = host.connection.listAllStoragePools(libvirt.VIR_CONNECT_LIST_STORAGE_POOLS_ACTIVE)
+        return sorted((each.name(), name) for each in pools for name in each.listVolumes())
+
+
 def existing(host: Host, pool_name: str, given: str) -> Volume:
     """An existing volume, by its path, its key, its pool and name, or its name.
 
@@ -115,10 +123,7 @@ def existing(host: Host, pool_name: str, given: str) -> Volume:
 
 def _elsewhere(host: Host, name: str) -> Volume | None:
     """The volume of that name in any pool. Raises `PlatformError` if there are several."""
-    active = libvirt.VIR_CONNECT_LIST_STORAGE_POOLS_ACTIVE
-    with explained(f"search of the volume {name}", host.name):
-        pools = host.connection.listAllStoragePools(active)
-        found = sorted(str(each.name()) for each in pools if name in each.listVolumes())
+    found = [pool_name for pool_name, volume in listed(host) if volume == name]
     if len(found) > 1:
         raise PlatformError(
             f"several storage pools on {host.name} have a volume {name!r}",
@@ -146,7 +151,8 @@ def clone(host: Host, pool_name: str, name: str, base: Volume, size: int | None)
     capacity = base.capacity if size is None else size * GIB
     if capacity < base.capacity:
         raise Refused(
-            f"{name}: {size} GiB is smaller than the image {base.name} ({_gib(base.capacity)} GiB)",
+            f"{name}: {size} GiB is smaller than the image {base.name}"
+            f" ({base.capacity / GIB:.1f} GiB)",
             hint=f"make it at least {-(-base.capacity // GIB)} GiB",
         )
     there = pool(host, pool_name)
@@ -214,36 +220,23 @@ def image_name(file: Path, suffix: str) -> str:
     return f"{file.stem}-{_digest(file)}{suffix}"
 
 
-def remove(host: Host, pool_name: str, name: str) -> bool:
-    """Delete a volume, if it exists; gives whether it did."""
+def remove(host: Host, pool_name: str, name: str) -> None:
+    """Delete a volume, if it exists; a folder is emptied first, as libvirt requires."""
     found = find(host, pool_name, name)
     if found is None:
-        return False
+        return
+    if found.format == folders.FORMAT:
+        folders.clear(found.path)
     with explained(f"volume {name}", host.name):
-        _delete(found.handle)
-    return True
+        found.handle.delete(0)
 
 
 def remove_ending(host: Host, suffix: str) -> None:
     """Delete the volumes whose names have that end, in any active pool."""
-    active = libvirt.VIR_CONNECT_LIST_STORAGE_POOLS_ACTIVE
     with explained(f"removal of volumes *{suffix}", host.name):
-        for there in host.connection.listAllStoragePools(active):
-            for name in there.listVolumes():
-                if name.endswith(suffix):
-                    _delete(there.storageVolLookupByName(name))
-
-
-def _delete(handle: Any) -> None:
-    """Delete a volume; a folder is emptied first, since libvirt only deletes empty ones."""
-    if _format(handle) == folders.FORMAT:
-        folders.clear(handle.path())
-    handle.delete(0)
-
-
-def capacity(volume: Volume) -> int:
-    """Its size in bytes, as it is now."""
-    return int(volume.handle.info()[1])
+        for pool_name, name in listed(host):
+            if name.endswith(suffix):
+                remove(host, pool_name, name)
 
 
 def why_not_growable(host: Host, volume: Volume, size: int) -> str:
@@ -264,19 +257,9 @@ def kind_of(there: Any) -> str:
 
 
 def _volume(pool_name: str, handle: Any) -> Volume:
-    return Volume(
-        pool_name,
-        handle.name(),
-        handle.path(),
-        _format(handle),
-        int(handle.info()[1]),
-        handle,
-    )
-
-
-def _format(handle: Any) -> str:
-    kind = parsed(handle.XMLDesc()).find("target/format")
-    return "raw" if kind is None else kind.get("type", "raw")
+    target = parsed(handle.XMLDesc()).find("target/format")
+    kind = "raw" if target is None else target.get("type", "raw")
+    return Volume(pool_name, handle.name(), handle.path(), kind, int(handle.info()[1]), handle)
 
 
 def _xml(name: str, size: int, kind: str | None, backing: str = "", mode: str = "") -> str:
@@ -295,15 +278,9 @@ def _send(host: Host, handle: Any, content: IO[bytes], size: int) -> None:
         stream.sendAll(lambda _stream, count, source: source.read(count), content)
         stream.finish()
     except BaseException:
-        _abort(stream)
+        with suppress(libvirt.libvirtError):
+            stream.abort()
         raise
-
-
-def _abort(stream: Any) -> None:
-    try:
-        stream.abort()
-    except libvirt.libvirtError:
-        return
 
 
 def _digest(file: Path) -> str:
@@ -319,7 +296,3 @@ def _digest(file: Path) -> str:
 def _is_qcow2(file: Path) -> bool:
     with file.open("rb") as content:
         return content.read(4) == b"QFI\xfb"
-
-
-def _gib(size: int) -> str:
-    return f"{size / GIB:.1f}"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 import openstack
 import requests
 from keystoneauth1.session import TCPKeepAliveAdapter
+from openstack.exceptions import ConfigException
 from urllib3.util.retry import Retry
 
 from pgstead.engine.apply import WORKERS
@@ -147,8 +148,6 @@ def _connect(settings: OpenStackPlatform) -> Connection:
 
     Raises `CloudDown` for a cloud that is not in clouds.yaml, and lists those that are.
     """
-    from openstack.exceptions import ConfigException  # noqa: PLC0415 - as the SDK tells it
-
     try:
         return openstack.connect(
             cloud=settings.cloud,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from pgstead.waiting import latest
 
@@ -12,20 +13,17 @@ POLL = (0.2, 2.0)
 AGAIN_ANEW = "run the command again: it deletes it and requests a new one"
 
 
-class Begun(Protocol):
-    """Something that the cloud is creating, as last seen."""
+@dataclass(frozen=True, slots=True)
+class Begun:
+    """Something that the cloud creates, as last seen.
 
-    @property
-    def name(self) -> str:
-        """Its name."""
+    `status` is the cloud's own word; `created` is when it was requested, by the cloud's clock.
+    """
 
-    @property
-    def status(self) -> str:
-        """Its status, in the cloud's own word."""
-
-    @property
-    def created(self) -> datetime:
-        """When its creation was requested, by the cloud's clock."""
+    id: str
+    name: str
+    status: str
+    created: datetime
 
 
 B = TypeVar("B", bound=Begun)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
-from pgstead.engine.resource import Recorded
+from pgstead.engine.resource import Recorded, Resource
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.roles import Wanted, rules
@@ -60,8 +61,7 @@ class Deployment:
 
     def _is_own(self, nic: Nic) -> bool:
         """Whether the interface is in a group that the stack creates."""
-        existing = nic.port is not None and nic.port.existing is not None
-        return not existing and self.given_groups(nic) is None
+        return given_port(nic) is None and self.given_groups(nic) is None
 
     def given_groups(self, nic: Nic) -> tuple[str, ...] | None:
         """The existing groups that the stack file names for it; None for the role's own."""
@@ -85,17 +85,28 @@ class Deployment:
             self.untouched.discard(machine)
             return known
 
-    def guest(self, machine: Machine) -> RunningMachine:
-        """A running machine, to work in."""
-        user = machine.guest.admin.user or self.settings.admin.user
-        reach = self.reach(machine.name, machine.address, user)
-        return RunningMachine(machine, self.name, reach)
+    def guest(self, resource: Resource) -> RunningMachine:
+        """A resource's running machine, to work in."""
+        return RunningMachine(resource.body, self.name, self.reach(resource.place))
 
-    def reach(self, machine: str, address: str, user: str) -> Reach | None:
-        """The way into a machine; None where the stack file allows none."""
-        return None if self.reach_of is None else self.reach_of(machine, address, user)
+    def reach(self, place: Mapping[str, Any]) -> Reach | None:
+        """The way into the machine at that place; None where the stack file allows none."""
+        if self.reach_of is None:
+            return None
+        user = str(place.get("user") or self.settings.admin.user)
+        return self.reach_of(str(place["machine"]), str(place["address"]), user)
 
     @property
     def name(self) -> str:
         """The cloud, in words."""
         return f"the cloud {self.settings.cloud}" if self.settings.cloud else "the cloud"
+
+
+def given_port(nic: Nic) -> str | None:
+    """The existing port that the stack file names for an interface; None if the stack makes one."""
+    return nic.port.existing if nic.port else None
+
+
+def own_nics(machine: Machine) -> dict[int, Nic]:
+    """The interfaces whose ports the stack creates, by their numbers."""
+    return {n: nic for n, nic in enumerate(machine.guest.nics) if given_port(nic) is None}

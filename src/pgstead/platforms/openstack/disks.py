@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from pgstead.engine.resource import Resource
-from pgstead.errors import PlatformError, Refused
+from pgstead.errors import PlatformError
 from pgstead.machine import Machine
-from pgstead.platforms.guests.attributes import DATA_DISK
+from pgstead.platforms.guests.steps import refuse_lost_data
 from pgstead.platforms.openstack import volumes
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.volumes import Volume
@@ -63,7 +63,9 @@ class MachineDisks:
             image = self.deployment.catalog.image(guest.os_disk.base or "")
             self._make(volumes.OS, max(guest.os_disk.size or 0, image.least), image.id)
         if self._own_data and self._found(volumes.DATA) is None:
-            self._refuse_lost_data()
+            name = self.deployment.naming.volume(self.machine.name, volumes.DATA)
+            volume = f"the data volume of {self.machine.name} ({name})"
+            refuse_lost_data(self.resource, self.deployment.recorded(), volume)
             size = guest.data_disk.size if guest.data_disk else None
             self._make(volumes.DATA, size or 1, None)
 
@@ -161,16 +163,3 @@ class MachineDisks:
             kind=self.machine.guest.cloud.volume_type,
             zone=self.deployment.settings.volume_zone or self.zone,
         )
-
-    def _refuse_lost_data(self) -> None:
-        """Refuse if lost data cannot be copied from other members: a standalone server has none."""
-        known = self.deployment.recorded().get(self.resource.address)
-        if known is not None and DATA_DISK in known.values and self.resource.only_copy:
-            name = self.machine.name
-            volume = self.deployment.naming.volume(name, volumes.DATA)
-            raise Refused(
-                f"the data volume of {name} ({volume}) is gone, and with it the only copy of its"
-                " data",
-                hint="restore the volume; to start without the data, remove the module, run"
-                " `pgstead up`, and add it again",
-            )

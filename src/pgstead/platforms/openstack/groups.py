@@ -9,7 +9,7 @@ from typing import Any
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.guests.roles import ROLES, Wanted, cluster, role
 from pgstead.platforms.openstack.catalog import SecurityGroup, security_group
-from pgstead.platforms.openstack.deployment import Deployment
+from pgstead.platforms.openstack.deployment import Deployment, own_nics
 from pgstead.platforms.openstack.errors import explained
 from pgstead.platforms.software import plain_digest
 
@@ -119,7 +119,7 @@ def ids(deployment: Deployment, machine: Machine, nic: Nic) -> tuple[str, ...]:
 
 def desired(deployment: Deployment, machine: Machine) -> str | None:
     """A digest of what may reach a machine; None where the stack does not control it."""
-    nics = [nic for nic in machine.guest.nics if nic.port is None or nic.port.existing is None]
+    nics = own_nics(machine).values()
     if not nics:
         return None
     return _digest(
@@ -131,7 +131,7 @@ def observed(deployment: Deployment, machine: Machine, groups: list[tuple[str, .
     """A digest of what may reach a machine now; `groups` are the group ids of each of its ports."""
     found = own(deployment)
     names = {group.id: group for group in deployment.catalog.security_groups}
-    nics = [nic for nic in machine.guest.nics if nic.port is None or nic.port.existing is None]
+    nics = own_nics(machine).values()
     mine = found.get(role(machine))
     shown = [
         sorted(_shown(names.get(one), one, _wanted_groups(deployment, nic), mine) for one in ids)

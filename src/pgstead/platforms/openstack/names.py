@@ -53,21 +53,17 @@ class Naming:
 
     def port(self, machine: str, number: int) -> str:
         """The description of a machine's port: it shows whose port it is, as its name may not."""
-        return f"{self._ours} {machine}/{number}"
+        return f"{self.description} {machine}/{number}"
 
     def port_of(self, description: str) -> tuple[str, int] | None:
         """The machine and number in a port's description; None if the port is not ours."""
         stack, _, place = description.rpartition(" ")
         machine, _, number = place.rpartition("/")
-        return (machine, int(number)) if stack == self._ours and number.isdigit() else None
+        return (machine, int(number)) if stack == self.description and number.isdigit() else None
 
     @property
     def description(self) -> str:
         """The description of what all machines share."""
-        return self._ours
-
-    @property
-    def _ours(self) -> str:
         return f"pgstead {self.stack} {self.stack_id}"
 
     def metadata(self, machine: str, use: str | None = None) -> dict[str, str]:

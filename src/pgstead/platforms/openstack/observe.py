@@ -10,19 +10,18 @@ from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unkno
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.base import Digest, Found
-from pgstead.platforms.guests import attributes, inside
-from pgstead.platforms.guests.inside import GIB, Given
+from pgstead.platforms.guests import attributes
+from pgstead.platforms.guests.inside import GIB
+from pgstead.platforms.guests.observe import GuestLook, Values, observe_each
 from pgstead.platforms.openstack import groups, ports, resources, servers, volumes
 from pgstead.platforms.openstack.catalog import PORTS, SECURITY_GROUPS, FoundPort
-from pgstead.platforms.openstack.deployment import Deployment
+from pgstead.platforms.openstack.deployment import Deployment, given_port, own_nics
 from pgstead.platforms.openstack.errors import CloudDown
 from pgstead.platforms.openstack.names import ADDRESS, KEY, LABEL, STACK_ID, USER
 from pgstead.platforms.openstack.servers import Server
 from pgstead.platforms.openstack.volumes import Volume
-
-WORKERS = 8
-
-Values = dict[str, Value | Unknown]
+from pgstead.platforms.software import wanted_machine
+from pgstead.reach.base import Reach
 
 
 def noted(key: str) -> str:
@@ -71,9 +70,8 @@ def inventory_of(deployment: Deployment, machine: Machine) -> Inventory:
     server = servers.find(deployment, name)
     connected = {
         (name, number): port
-        for number, nic in enumerate(machine.guest.nics)
-        if (nic.port is None or nic.port.existing is None)
-        and (port := ports.find(deployment, name, number)) is not None
+        for number in own_nics(machine)
+        if (port := ports.find(deployment, name, number)) is not None
     }
     kept = (volumes.find(deployment, name, use) for use in _uses(machine))
     return Inventory(
@@ -92,7 +90,6 @@ def _uses(machine: Machine) -> Iterator[str]:
 def observe(
     deployment: Deployment, targets: Mapping[str, Resource | Recorded], digest: Digest
 ) -> dict[str, Observed]:
-    """Every machine; several at a time, since most of the time is spent waiting for answers."""
     if not targets:
         return {}
     try:
@@ -100,17 +97,13 @@ def observe(
     except PlatformError as error:
         down = isinstance(error, CloudDown)
         return dict.fromkeys(targets, Unknown(error.message, down=down))
-    with ThreadPoolExecutor(min(WORKERS, len(targets)), thread_name_prefix="observe") as pool:
-        seen = pool.map(lambda one: _machine(deployment, found, one, digest), targets.values())
-        return dict(zip(targets, seen, strict=True))
+    return observe_each(lambda target: _machine(deployment, found, target, digest), targets)
 
 
 def _inventory(deployment: Deployment, targets: Mapping[str, Resource | Recorded]) -> Inventory:
     """One set of lists for several machines; for a single one, only what is its own."""
-    only = next(iter(targets.values())) if len(targets) == 1 else None
-    body = only.body if isinstance(only, Resource) else None
-    if isinstance(body, Machine):
-        return inventory_of(deployment, body)
+    if len(targets) == 1 and (only := wanted_machine(*targets.values())):
+        return inventory_of(deployment, only)
     found, recorded = inventory(deployment), deployment.recorded()
     new = (str(one.place.get("machine", "")) for key, one in targets.items() if key not in recorded)
     with deployment.making:
@@ -138,28 +131,17 @@ def _left(found: Inventory, machine: str) -> Observed:
     return Present({}, ("its server is gone already",)) if left or kept else None
 
 
-class _Look:
+class _Look(GuestLook):
     """A look at one machine that has a server."""
+
+    no_access = "delivery: user_data"
 
     def __init__(
         self, deployment: Deployment, found: Inventory, server: Server, target: Resource | Recorded
     ) -> None:
-        self.deployment, self.found, self.server, self.target = deployment, found, server, target
+        super().__init__(target, deployment.recorded().get(target.address), is_on=server.is_on)
+        self.deployment, self.found, self.server = deployment, found, server
         self.name = server.machine
-        self.wanted = dict(target.values)
-        self.notes: list[str] = []
-        self.given: dict[str, Given] = {}
-        body = target.body if isinstance(target, Resource) else None
-        self.machine = body if isinstance(body, Machine) else None
-
-    def present(self, digest: Digest) -> Present:
-        values = {**self._outside(), **self._disks(), **self._inside(digest)}
-        if self.server.is_on and attributes.SOFTWARE in self.wanted:
-            self.notes.append(
-                "cannot be checked (delivery: user_data): whether its services run, and"
-                " whether its files were changed, is unknown"
-            )
-        return Present(values, tuple(self.notes))
 
     def _outside(self) -> Values:
         server = self.server
@@ -190,16 +172,13 @@ class _Look:
 
     def _interfaces(self) -> Value:
         """The interfaces that were asked for, as long as their ports exist with their addresses."""
-        if self.machine is None:
-            return self._noted(attributes.INTERFACES)
-        for number, nic in enumerate(self.machine.guest.nics):
+        for number, nic in enumerate(self.machine.guest.nics if self.machine else ()):
             if (wrong := self._wrong(number, nic)) is not None:
                 return wrong
         return self._noted(attributes.INTERFACES)
 
     def _wrong(self, number: int, nic: Nic) -> str | None:
-        existing = nic.port.existing if nic.port else None
-        if existing is not None:
+        if (existing := given_port(nic)) is not None:
             port: FoundPort | None = self.deployment.catalog.port(existing)
         else:
             port = self.found.ports.get((self.name, number))
@@ -219,46 +198,15 @@ class _Look:
         ]
         return groups.observed(self.deployment, self.machine, own)
 
-    def _disks(self) -> Values:
-        uses = ((attributes.OS_DISK, volumes.OS), (attributes.DATA_DISK, volumes.DATA))
-        sizes = {key: self._size(key, use) for key, use in uses if key in self.wanted}
-        return {key: size for key, size in sizes.items() if size is not None}
-
-    def _size(self, key: str, use: str) -> int | None:
-        """Its size in GiB; None for a volume that is not attached."""
-        volume = self.found.volume(self.name, use)
+    def _disk(self, key: str) -> int | None:
+        """None for a volume that is not attached."""
+        volume = self.found.volume(self.name, attributes.DISKS[key])
         if volume is None or self.server.id not in volume.servers:
             return None
-        wanted, before = self.wanted[key], self._recorded(key)
-        disk = self.machine.guest.data_disk if self.machine else None
-        if mount := "/" if use == volumes.OS else disk and disk.mount:
-            self.given[key] = Given(mount, volume.size * GIB)
-        if isinstance(wanted, int) and volume.size > wanted and before in (None, wanted):
-            self.notes.append(
-                f"its {use} disk has {volume.size} GiB, more than {wanted}: it is not shrunk"
-            )
-            return wanted
-        return volume.size
+        return self._disk_size(key, volume.size * GIB)
 
-    def _recorded(self, key: str) -> Value:
-        known = self.deployment.recorded().get(self.target.address)
-        return known.values.get(key) if known else None
-
-    def _inside(self, digest: Digest) -> Values:
-        keys = [key for key in self.wanted if attributes.is_inside(key)]
-        if not keys:
-            return {}
-        if not self.server.is_on:
-            return inside.values_when_off(keys)
-        place = self.target.place
-        user = str(place.get("user") or self.deployment.settings.admin.user)
-        reach = self.deployment.reach(self.name, str(place["address"]), user)
-        if reach is None:
-            return dict.fromkeys(keys, Unknown("pgstead has no access to the machine"))
-        gone = inside.unwanted(self.target, self.deployment.recorded().get(self.target.address))
-        seen = inside.observed(reach, self.target, [*keys, *gone], digest, self.given)
-        self.notes += seen.notes
-        return dict(seen.values)
+    def _reach(self) -> Reach | None:
+        return self.deployment.reach(self.target.place)
 
 
 def find_machines(deployment: Deployment) -> tuple[Found, ...]:

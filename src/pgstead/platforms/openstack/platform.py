@@ -18,7 +18,7 @@ from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.inside import missing_disk
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.placement import spread
-from pgstead.platforms.guests.records import data_is_given, nothing_recorded, record_of
+from pgstead.platforms.guests.records import data_is_given, record_of
 from pgstead.platforms.guests.redaction import hidden
 from pgstead.platforms.guests.running_machine import restart, wait_answers
 from pgstead.platforms.guests.ssh import forget, ssh_ways
@@ -37,7 +37,7 @@ from pgstead.platforms.openstack.deployment import Deployment, ReachOf
 from pgstead.platforms.openstack.names import LABEL, Naming
 from pgstead.platforms.openstack.observe import find_machines, observe
 from pgstead.platforms.openstack.steps import Changing, Making, remove
-from pgstead.platforms.openstack.volumes import Volume
+from pgstead.platforms.software import wanted_machine
 from pgstead.reach.base import Reach
 from pgstead.spec.openstack import OpenStackPlatform as Settings
 
@@ -66,7 +66,7 @@ class OpenStackPlatform:
         *,
         secret: Callable[[str], str],
         folder: Path,
-        recorded: Callable[[], Mapping[str, Recorded]] = nothing_recorded,
+        recorded: Callable[[], Mapping[str, Recorded]] = dict,
         reach: ReachOf | None = None,
         connect: Connect | None = None,
     ) -> None:
@@ -142,20 +142,12 @@ class OpenStackPlatform:
             resources.check(machine, deployment, recorded.get(f"{KIND}.{machine.name}"))
         deployment.expect(*known)
         placed = spread(known, asked, recorded, key="zone") if asked else {}
-        zones = resources.zones(known, placed)
-        wanted = tuple(
-            resources.resource(
-                machine,
-                deployment,
-                digest,
-                zone=zones[machine.name],
-                recorded=recorded.get(f"{KIND}.{machine.name}"),
-            )
-            for machine in known
-        )
-        for resource in wanted:
-            _check_replacement(deployment, resource, recorded.get(resource.address))
-        return wanted
+        wanted = []
+        for machine in known:
+            made, zone = recorded.get(f"{KIND}.{machine.name}"), placed.get(machine.name)
+            wanted.append(resources.resource(machine, deployment, digest, zone, made))
+            _check_replacement(deployment, wanted[-1], made)
+        return tuple(wanted)
 
     def shown(
         self, machines: Iterable[Machine], digest: Digest, *, secrets: bool
@@ -176,8 +168,7 @@ class OpenStackPlatform:
         self, targets: Mapping[str, Resource | Recorded], digest: Digest
     ) -> Mapping[str, Observed]:
         """What exists; everything is Unknown while the cloud does not answer."""
-        bodies = (one.body for one in targets.values() if isinstance(one, Resource))
-        self.deployment.expect(*(one for one in bodies if isinstance(one, Machine)))
+        self.deployment.expect(*filter(None, map(wanted_machine, targets.values())))
         return observe(self.deployment, targets, digest)
 
     def found(self) -> tuple[Found, ...]:
@@ -209,12 +200,10 @@ class OpenStackPlatform:
 
     def kept(self) -> tuple[Path, ...]:
         """Data volumes of removed machines, and those that hold old data."""
-        return tuple(Path(f"{one.name} ({one.id})") for one in self._left())
-
-    def _left(self) -> list[Volume]:
         recorded = {one.place.get("machine") for one in self.deployment.recorded().values()}
         found = (one for one in volumes.of_stack(self.deployment) if one.use == volumes.DATA)
-        return [one for one in found if one.aside or one.machine not in recorded]
+        left = (one for one in found if one.aside or one.machine not in recorded)
+        return tuple(Path(f"{one.name} ({one.id})") for one in left)
 
     def dispose(self, *, data: Data) -> tuple[Path, ...]:
         """Remove the stack's own groups; gives the remaining data volumes."""
@@ -234,9 +223,8 @@ class OpenStackPlatform:
         return found is not None and found.holds_data
 
     def reach(self, machine: str) -> Reach:
-        place = self._record(machine).place
-        user = str(place.get("user") or self.deployment.settings.admin.user)
-        found = self.deployment.reach(machine, str(place["address"]), user)
+        record = record_of(self.deployment.recorded(), machine, "address")
+        found = self.deployment.reach(record.place)
         if found is None:
             raise PlatformError(
                 f"pgstead has no access to {machine} (platform.delivery is user_data)",
@@ -287,12 +275,9 @@ class OpenStackPlatform:
             raise Refused(f"{machine} was restarted in the meantime")
         servers.cut_off(self.deployment, found)
 
-    def breaking(self) -> GuestBreaking:
+    def breaking(self) -> ServerBreaking:
         """Ways to break machines: from the inside, and by pausing their servers."""
-        return GuestBreaking(self.reach, ServerSuspender(self.deployment))
-
-    def _record(self, machine: str) -> Recorded:
-        return record_of(self.deployment.recorded(), machine, "address")
+        return ServerBreaking(self.reach, self.deployment)
 
 
 def _check_replacement(deployment: Deployment, wanted: Resource, made: Recorded | None) -> None:
@@ -309,16 +294,12 @@ def _user_data(deployment: Deployment, machine: Machine) -> user_data.UserData:
 
 
 @dataclass(frozen=True)
-class ServerSuspender:
-    """Implements `guests.breaking.Suspender`."""
+class ServerBreaking(GuestBreaking):
+    """Implements `platforms.faults.Breaking`."""
 
     deployment: Deployment
 
-    def own_clock(self, machine: str) -> bool:
-        del machine
-        return True
-
-    def suspend(self, machine: str, boot: str) -> None:
+    def freeze(self, machine: str, boot: str) -> None:
         """Pause the server. Raises `Refused` if it is off, or was restarted since that boot."""
         server = servers.require(self.deployment, machine)
         if not server.is_on:
@@ -327,7 +308,7 @@ class ServerSuspender:
             raise Refused(f"{machine} was restarted in the meantime")
         servers.pause(self.deployment, server)
 
-    def resume(self, machine: str) -> None:
+    def thaw(self, machine: str) -> None:
         """Resume a paused server; one that is off stays off."""
         server = servers.require(self.deployment, machine)
         if server.status == servers.PAUSED:

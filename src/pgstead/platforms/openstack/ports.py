@@ -10,7 +10,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.openstack import groups
 from pgstead.platforms.openstack.catalog import FoundPort, found_port
-from pgstead.platforms.openstack.deployment import Deployment
+from pgstead.platforms.openstack.deployment import Deployment, given_port, own_nics
 from pgstead.platforms.openstack.errors import explained
 
 Key = tuple[str, int]
@@ -19,12 +19,7 @@ Key = tuple[str, int]
 
 def of_stack(deployment: Deployment) -> dict[Key, FoundPort]:
     """Every port that the stack created."""
-    return made(deployment, deployment.catalog.ports)
-
-
-def made(deployment: Deployment, found: Iterable[FoundPort]) -> dict[Key, FoundPort]:
-    """Of those ports, the stack's own."""
-    own = ((deployment.naming.port_of(port.description), port) for port in found)
+    own = ((deployment.naming.port_of(port.description), port) for port in deployment.catalog.ports)
     return {key: port for key, port in own if key is not None}
 
 
@@ -44,8 +39,8 @@ def ensure(deployment: Deployment, machine: Machine, *, new: bool = False) -> tu
 
 
 def _ensure(deployment: Deployment, machine: Machine, number: int, nic: Nic, *, new: bool) -> str:
-    if nic.port is not None and nic.port.existing is not None:
-        return deployment.catalog.port(nic.port.existing).id
+    if (given := given_port(nic)) is not None:
+        return deployment.catalog.port(given).id
     found = None if new else find(deployment, machine.name, number)
     if found is not None and _fits(deployment, found, nic):
         if _is_given(deployment, found):  # it is older than the stack's groups
@@ -67,11 +62,8 @@ def claim(deployment: Deployment, machine: Machine) -> str | None:
 
     None where addresses can be chosen, or the port exists already.
     """
-    for number, nic in enumerate(machine.guest.nics):
-        existing = nic.port is not None and nic.port.existing is not None
-        if nic.address != machine.address or existing:
-            continue
-        if not deployment.network_of(nic).chooses_addresses:
+    for number, nic in own_nics(machine).items():
+        if nic.address != machine.address or not deployment.network_of(nic).chooses_addresses:
             continue
         found = find(deployment, machine.name, number)
         if found is None:
@@ -110,9 +102,7 @@ def _make(
 
 def set_groups(deployment: Deployment, machine: Machine) -> None:
     """Put the machine's own ports into the security groups that they should be in."""
-    for number, nic in enumerate(machine.guest.nics):
-        if nic.port is not None and nic.port.existing is not None:
-            continue
+    for number, nic in own_nics(machine).items():
         found = find(deployment, machine.name, number)
         if found is not None:
             _put_into(deployment, found, groups.ids(deployment, machine, nic))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -13,22 +12,9 @@ from pgstead.machine import Capacity, Cloud, Disk, Machine, Nic, OnChange
 from pgstead.platforms import releases
 from pgstead.platforms.base import Digest
 from pgstead.platforms.cloud_init import conventional
-from pgstead.platforms.guests.attributes import (
-    ADMIN,
-    IMAGE,
-    INTERFACES,
-    OFF,
-    ON,
-    POWER,
-    admin,
-    data_disk,
-    data_room,
-    inside,
-    machine_resource,
-    sizes,
-)
+from pgstead.platforms.guests import attributes
 from pgstead.platforms.openstack import addresses, groups
-from pgstead.platforms.openstack.deployment import Deployment
+from pgstead.platforms.openstack.deployment import Deployment, given_port
 from pgstead.platforms.software import plain_digest
 from pgstead.spec.openstack import OpenStackPlatform
 
@@ -43,7 +29,7 @@ def complete(machine: Machine, settings: OpenStackPlatform) -> Machine:
     whole = replace(
         guest,
         os_disk=_os_disk(guest.os_disk, settings, cloud),
-        data_disk=data_disk(real, settings.data_size),
+        data_disk=attributes.data_disk(real, settings.data_size),
         nics=guest.nics or (Nic(machine.address),),
         cloud=cloud,
         admin=replace(
@@ -84,7 +70,7 @@ def check(machine: Machine, deployment: Deployment, recorded: Recorded | None) -
         catalog.flavor(flavor)
     if guest.os_disk.volume_id is None:
         base = _required(machine, guest.os_disk.base, "image")
-        if made.get(IMAGE) != image(machine):
+        if made.get(attributes.IMAGE) != image(machine):
             release = catalog.image(base).release
             oldest = releases.oldest_for(machine)
             words = releases.System(release, release).refusal(f"the image {base}", oldest)
@@ -99,8 +85,8 @@ def check(machine: Machine, deployment: Deployment, recorded: Recorded | None) -
 
 
 def _check_nic(machine: Machine, nic: Nic, deployment: Deployment) -> None:
-    if nic.port is not None and nic.port.existing is not None:
-        deployment.catalog.port(nic.port.existing)
+    if (given := given_port(nic)) is not None:
+        deployment.catalog.port(given)
         return
     addresses.check(deployment.subnet_of(nic), nic.address, machine.name)
     for group in deployment.given_groups(nic) or ():
@@ -121,16 +107,24 @@ def resource(
     machine: Machine,
     deployment: Deployment,
     digest: Digest,
-    *,
     zone: str | None,
-    recorded: Recorded | None,
+    made: Recorded | None,
 ) -> Resource:
-    """The resource of a complete machine."""
-    attributes = {
-        **_outside(machine, deployment, digest, recorded),
-        **inside(machine, digest, sees_inside=deployment.reach_of is not None),
-    }
-    return machine_resource(machine, attributes, _place(machine, deployment, zone))
+    """The resource of a complete machine; `zone` is the one chosen for it, if it names none."""
+    cloud = machine.guest.cloud
+    own = {FLAVOR: Attribute(_flavor(machine, deployment, made), OnChange.RESTART, "flavor")}
+    if cloud.key_pair is not None:
+        own[KEY_PAIR] = Attribute(cloud.key_pair, OnChange.REPLACE, "key pair")
+    if cloud.availability_zone is not None:
+        own[ZONE] = Attribute(cloud.availability_zone, OnChange.REPLACE, "availability zone")
+    if (access := groups.desired(deployment, machine)) is not None:
+        own[ACCESS] = Attribute(access, OnChange.RELOAD, "security groups", hidden=True)
+    found = attributes.outside(
+        machine, digest, made, image=image(machine), interfaces=interfaces(machine), own=own
+    )
+    found |= attributes.inside(machine, digest, sees_inside=deployment.reach_of is not None)
+    place = _place(machine, deployment, cloud.availability_zone or zone)
+    return attributes.machine_resource(machine, found, place)
 
 
 def _place(machine: Machine, deployment: Deployment, zone: str | None) -> dict[str, Any]:
@@ -144,28 +138,6 @@ def _place(machine: Machine, deployment: Deployment, zone: str | None) -> dict[s
     }
 
 
-def _outside(
-    machine: Machine, deployment: Deployment, digest: Digest, recorded: Recorded | None
-) -> dict[str, Attribute]:
-    guest, cloud = machine.guest, machine.guest.cloud
-    found = {
-        IMAGE: Attribute(image(machine), OnChange.REPLACE, "image"),
-        INTERFACES: Attribute(
-            interfaces(machine), OnChange.REPLACE, "network interfaces", hidden=True
-        ),
-        ADMIN: Attribute(admin(machine, digest), OnChange.REPLACE, "first user", hidden=True),
-        FLAVOR: Attribute(_flavor(machine, deployment, recorded), OnChange.RESTART, "flavor"),
-        POWER: Attribute(ON if guest.running else OFF, OnChange.RESTART, "power"),
-    }
-    if cloud.key_pair is not None:
-        found[KEY_PAIR] = Attribute(cloud.key_pair, OnChange.REPLACE, "key pair")
-    if cloud.availability_zone is not None:
-        found[ZONE] = Attribute(cloud.availability_zone, OnChange.REPLACE, "availability zone")
-    if (access := groups.desired(deployment, machine)) is not None:
-        found[ACCESS] = Attribute(access, OnChange.RELOAD, "security groups", hidden=True)
-    return found | sizes(machine, recorded)
-
-
 def capacity(machine: Machine, deployment: Deployment, recorded: Recorded | None) -> Capacity:
     """Of a complete machine: the lower of the flavor that it has and the one that it will get."""
     guest, catalog = machine.guest, deployment.catalog
@@ -173,7 +145,7 @@ def capacity(machine: Machine, deployment: Deployment, recorded: Recorded | None
     if recorded is not None and (before := recorded.values.get(FLAVOR)):
         has = catalog.flavor(str(before))
     on_volume = guest.data_disk or guest.os_disk.volume_id or guest.cloud.boot_from_volume
-    disk = data_room(machine) if on_volume else min(has.disk, wanted.disk) << 10
+    disk = attributes.data_room(machine) if on_volume else min(has.disk, wanted.disk) << 10
     return Capacity(min(has.memory, wanted.memory), min(has.cores, wanted.cores), disk or None)
 
 
@@ -203,8 +175,3 @@ def interfaces(machine: Machine) -> str:
         for nic in machine.guest.nics
     ]
     return plain_digest(json.dumps(found, sort_keys=True))
-
-
-def zones(machines: Iterable[Machine], placed: Mapping[str, str]) -> Mapping[str, str | None]:
-    """The zone to request for each machine: its own, or the one chosen for it."""
-    return {one.name: one.guest.cloud.availability_zone or placed.get(one.name) for one in machines}

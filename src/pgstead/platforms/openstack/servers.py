@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
+
+from openstack.exceptions import NotFoundException
 
 from pgstead.errors import NotReady, PlatformError
 from pgstead.platforms.openstack import deadlines
@@ -55,19 +56,15 @@ continues the same boot."""
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class Server(deadlines.Begun):
     """A server as the cloud shows it; `fault` is the reason for an error."""
 
-    id: str
-    name: str
-    status: str
     task: str
     flavor: str
     zone: str
     key_pair: str
     about: Mapping[str, str]
     fault: str
-    created: datetime
 
     @property
     def machine(self) -> str:
@@ -121,8 +118,6 @@ def require(deployment: Deployment, machine: str) -> Server:
 
 def get(deployment: Deployment, server: Server) -> Server | None:
     """Read a server again from the cloud; None once it is gone."""
-    from openstack.exceptions import NotFoundException  # noqa: PLC0415 - as the SDK tells it
-
     with explained(f"server {server.name}"):
         try:
             found = _server(deployment.cloud.compute.get_server(server.id))

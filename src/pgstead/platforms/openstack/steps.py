@@ -6,20 +6,27 @@ volumes are removed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
-from pgstead.errors import NotReady, PgsteadError, PlatformError, Refused
+from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.cloud_init import DONE, FAILED
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.attributes import ADMIN, IMAGE, INTERFACES, SOFTWARE
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import POLL, RunningMachine
-from pgstead.platforms.guests.steps import SoftwareUpdate, settle
+from pgstead.platforms.guests.steps import (
+    SoftwareUpdate,
+    cannot_shrink,
+    fate,
+    let_go,
+    settle,
+    sized_disk,
+)
 from pgstead.platforms.openstack import groups, ports, resources, servers, user_data, volumes
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.disks import Disks, MachineDisks
@@ -28,7 +35,6 @@ from pgstead.platforms.openstack.observe import noted
 from pgstead.platforms.openstack.servers import Server
 from pgstead.platforms.openstack.user_data import UserData
 from pgstead.platforms.openstack.volumes import Volume
-from pgstead.reach.guest import GuestReach
 from pgstead.run import tail
 from pgstead.waiting import wait
 
@@ -40,20 +46,141 @@ _NOTED = (IMAGE, INTERFACES, ADMIN, SOFTWARE)
 metadata."""
 
 
-class Making:
+SET_UP = f"{KEY}set_up"
+"""Metadata of a server whose machine has been set up."""
+
+_LINES = 15
+
+
+def is_set_up(server: Server) -> bool:
+    """Whether its machine has been set up."""
+    return SET_UP in server.about
+
+
+class SettingUp:
+    """Sets up one machine on its server; of a `new` one, earlier runs have left nothing."""
+
+    def __init__(
+        self,
+        deployment: Deployment,
+        resource: Resource,
+        bindings: Mapping[str, str],
+        *,
+        new: bool = False,
+    ) -> None:
+        self.deployment, self.resource, self.bindings = deployment, resource, bindings
+        self.machine: Machine = resource.body
+        self.name = self.machine.name
+        self.disks = MachineDisks(deployment, resource, new=new)
+        self._server: Server | None = None
+
+    def steps(self) -> Steps:
+        """First boot, software, readiness."""
+        name = self.name
+        if self.deployment.reach_of is None:
+            yield Step(f"wait for the first boot of {name}", self.wait_first_boot)
+            return
+        yield Step(f"wait until {name} answers", self.wait_reached)
+        yield Step(f"set up {name}", self.set_up)
+        yield Step(f"wait until {name} is ready", self.wait_ready)
+
+    def wait_reached(self) -> None:
+        """Wait until it answers, and cloud-init has ended."""
+        guest = self._guest()
+        guest.wait_reached(self.deployment.settings.boot_deadline)
+        if is_set_up(self.server):
+            return
+        wait(
+            lambda: self._first_boot_ended(guest),
+            deadline=self.deployment.settings.cloud_init_deadline,
+            what=f"the first boot of {guest.name}",
+            interval=POLL,
+        )
+
+    def _first_boot_ended(self, guest: RunningMachine) -> bool:
+        try:
+            errors = guest.first_boot_errors()
+        except PgsteadError:
+            return False
+        if errors:
+            raise PlatformError(
+                f"the first boot of {guest.name} failed: {'; '.join(errors)}",
+                hint="in the machine, /var/log/cloud-init-output.log has details",
+            )
+        return errors is not None
+
+    def set_up(self) -> None:
+        """Install and configure everything, once."""
+        if not is_set_up(self.server):
+            found = self.disks.require()
+            lay_down(self._guest(), self.bindings, found.data_ids)
+            self._note()
+
+    def wait_ready(self) -> None:
+        """Wait until its services are ready."""
+        guest = self._guest()
+        settle(guest, self.resource)
+        guest.wait_ready(self.machine.software.services)
+
+    def wait_first_boot(self) -> None:
+        """Without access: wait until the console reports that the first boot has succeeded."""
+        seconds = self.deployment.settings.cloud_init_deadline
+        if is_set_up(self.server):
+            return
+        if seconds:
+            wait(
+                self._heard,
+                deadline=seconds,
+                what=f"{self.name} to report the end of its first boot on its console",
+                error=self._last_said,
+                interval=POLL,
+            )
+        self._note()
+
+    def _heard(self) -> bool:
+        try:
+            said = servers.console(self.deployment, self.server)
+        except PgsteadError:  # `_last_said` reports it at the deadline
+            return False
+        if FAILED in said:
+            raise PlatformError(
+                f"the first boot of {self.name} failed:\n{tail(said, _LINES)}",
+                hint="`openstack console log show` shows everything; delete the server to start"
+                " over",
+            )
+        return DONE in said
+
+    def _last_said(self) -> str:
+        try:
+            return tail(servers.console(self.deployment, self.server)) or "it says nothing"
+        except PgsteadError as error:
+            return f"{error.message}; cloud_init_deadline: 0 does without"
+
+    def _note(self) -> None:
+        """Note that it is set up: first on the data volume, which matters more."""
+        self.disks.note_data(self.disks.require())
+        servers.note(self.deployment, self.server, {SET_UP: "yes"})
+
+    @property
+    def server(self) -> Server:
+        """The machine's server, as these steps first found or created it."""
+        if self._server is None:
+            self._server = servers.require(self.deployment, self.name)
+        return self._server
+
+    def _guest(self) -> RunningMachine:
+        return self.deployment.guest(self.resource)
+
+
+class Making(SettingUp):
     """Creates one machine. Later steps of the same run use what earlier ones found."""
 
     def __init__(
         self, deployment: Deployment, resource: Resource, bindings: Mapping[str, str]
     ) -> None:
-        self.deployment, self.resource, self.bindings = deployment, resource, bindings
-        self.machine: Machine = resource.body
-        self.name = self.machine.name
-        self._new = deployment.begin(self.name)
-        self.disks = MachineDisks(deployment, resource, new=self._new)
+        self._new = self._looked = deployment.begin(resource.body.name)
+        super().__init__(deployment, resource, bindings, new=self._new)
         self._ports: tuple[str, ...] | None = None
-        self._looked = self._new
-        self._server: Server | None = None
 
     def steps(self) -> Steps:
         """Volumes, ports, the server, then its software."""
@@ -64,8 +191,7 @@ class Making:
         if not self.machine.guest.running:
             yield Step(f"shut {name} down", self.stop)
             return
-        parts = (self.deployment, self.resource, self.bindings, self.disks, self._found)
-        yield from SettingUp(*parts).steps()
+        yield from super().steps()
 
     def make_parts(self) -> None:
         """Create groups, volumes and ports, unless they exist; volumes are not waited for."""
@@ -185,133 +311,6 @@ def _local(image: str | None) -> dict[str, Any]:
     }
 
 
-SET_UP = f"{KEY}set_up"
-"""Metadata of a server whose machine has been set up."""
-
-_LINES = 15
-
-
-def is_set_up(server: Server) -> bool:
-    """Whether its machine has been set up."""
-    return SET_UP in server.about
-
-
-class SettingUp:
-    """Sets up one machine. `disks` and `server` can be given if they are known already."""
-
-    def __init__(
-        self,
-        deployment: Deployment,
-        resource: Resource,
-        bindings: Mapping[str, str],
-        disks: MachineDisks | None = None,
-        server: Callable[[], Server | None] = lambda: None,
-    ) -> None:
-        self.deployment, self.resource, self.bindings = deployment, resource, bindings
-        self.machine: Machine = resource.body
-        self.name = self.machine.name
-        self.disks = disks or MachineDisks(deployment, resource)
-        self._known = server
-        self._server: Server | None = None
-
-    def steps(self) -> Steps:
-        """First boot, software, readiness."""
-        name = self.name
-        if self.deployment.reach_of is None:
-            yield Step(f"wait for the first boot of {name}", self.wait_first_boot)
-            return
-        yield Step(f"wait until {name} answers", self.wait_reached)
-        yield Step(f"set up {name}", self.set_up)
-        yield Step(f"wait until {name} is ready", self.wait_ready)
-
-    def wait_reached(self) -> None:
-        """Wait until it answers, and cloud-init has ended."""
-        guest = self._guest()
-        guest.wait_reached(self.deployment.settings.boot_deadline)
-        if is_set_up(self.server):
-            return
-        wait(
-            lambda: self._first_boot_ended(guest),
-            deadline=self.deployment.settings.cloud_init_deadline,
-            what=f"the first boot of {guest.name}",
-            interval=POLL,
-        )
-
-    def _first_boot_ended(self, guest: RunningMachine) -> bool:
-        try:
-            errors = guest.first_boot_errors()
-        except PgsteadError:
-            return False
-        if errors:
-            raise PlatformError(
-                f"the first boot of {guest.name} failed: {'; '.join(errors)}",
-                hint="in the machine, /var/log/cloud-init-output.log has details",
-            )
-        return errors is not None
-
-    def set_up(self) -> None:
-        """Install and configure everything, once."""
-        if not is_set_up(self.server):
-            found = self.disks.require()
-            lay_down(self._guest(), self.bindings, found.data_ids)
-            self._note()
-
-    def wait_ready(self) -> None:
-        """Wait until its services are ready."""
-        guest = self._guest()
-        settle(guest, self.resource)
-        guest.wait_ready(self.machine.software.services)
-
-    def wait_first_boot(self) -> None:
-        """Without access: wait until the console reports that the first boot has succeeded."""
-        seconds = self.deployment.settings.cloud_init_deadline
-        if is_set_up(self.server):
-            return
-        if seconds:
-            wait(
-                self._heard,
-                deadline=seconds,
-                what=f"{self.name} to report the end of its first boot on its console",
-                error=self._last_said,
-                interval=POLL,
-            )
-        self._note()
-
-    def _heard(self) -> bool:
-        try:
-            said = servers.console(self.deployment, self.server)
-        except PgsteadError:  # `_last_said` reports it at the deadline
-            return False
-        if FAILED in said:
-            raise PlatformError(
-                f"the first boot of {self.name} failed:\n{tail(said, _LINES)}",
-                hint="`openstack console log show` shows everything; delete the server to start"
-                " over",
-            )
-        return DONE in said
-
-    def _last_said(self) -> str:
-        try:
-            return tail(servers.console(self.deployment, self.server)) or "it says nothing"
-        except PgsteadError as error:
-            return f"{error.message}; cloud_init_deadline: 0 does without"
-
-    def _note(self) -> None:
-        """Note that it is set up: first on the data volume, which matters more."""
-        self.disks.note_data(self.disks.require())
-        servers.note(self.deployment, self.server, {SET_UP: "yes"})
-
-    @property
-    def server(self) -> Server:
-        """The machine's server, as it was when these steps began."""
-        if self._server is None:
-            self._server = self._known() or servers.require(self.deployment, self.name)
-        return self._server
-
-    def _guest(self) -> RunningMachine:
-        return self.deployment.guest(self.machine)
-
-
 class Changing:
     """Changes one machine."""
 
@@ -326,9 +325,9 @@ class Changing:
         name = self.name
         if resources.ACCESS in changed:
             yield Step(f"set the security groups of {name}", self._set_access)
-        for key, use in ((attributes.OS_DISK, volumes.OS), (attributes.DATA_DISK, volumes.DATA)):
+        for key, use in attributes.DISKS.items():
             if key in changed:
-                yield Step(f"grow the {use} disk of {name}", partial(self._grow, use))
+                yield Step(f"grow the {use} disk of {name}", partial(self._grow, key))
         if not self.machine.guest.running:
             yield Step(f"shut {name} down", self._stop, stops=EVERY_SERVICE)
             return
@@ -358,39 +357,24 @@ class Changing:
         groups.ensure(self.deployment)
         ports.set_groups(self.deployment, self.machine)
 
-    def _grow(self, use: str) -> None:
+    def _grow(self, key: str) -> None:
         """Grow the volume, then its file system; a detached volume is attached first.
 
         Raises `Refused` for a smaller size.
         """
-        guest, server = self.machine.guest, self._server()
-        disk = guest.os_disk if use == volumes.OS else guest.data_disk
-        assert disk is not None  # noqa: S101 - a key without a disk there is none
-        assert disk.size is not None  # noqa: S101 - a key without a size there is none
-        volume = self._volume(disk, use)
+        server = self._server()
+        disk, size = sized_disk(self.machine, key)
+        volume = self._volume(disk, attributes.DISKS[key])
         if server.id not in volume.servers:
             volumes.wait_usable(self.deployment, volume)
             servers.attach(self.deployment, server, volume.id)
             volume = volumes.wait_usable(self.deployment, volume, server.id)
-        self._enlarge(volume, disk)
-        there = self._guest()
-        if not server.is_on or there.reach is None:
-            return
-        if use == volumes.OS:
-            there.grow_root(disk.size)
-        elif disk.mount:
-            there.grow(disk.mount, disk.size)
-
-    def _enlarge(self, volume: Volume, disk: Disk) -> None:
-        assert disk.size is not None  # noqa: S101 - a key without a size there is none
-        if disk.size < volume.size:
-            raise Refused(
-                f"the {disk.name} disk of {self.name} has {volume.size} GiB and cannot shrink to"
-                f" {disk.size} GiB without losing what is on it",
-                hint=f"set its size to {volume.size} GiB",
-            )
-        if disk.size > volume.size:
-            volumes.extend(self.deployment, volume, disk.size)
+        if size < volume.size:
+            raise cannot_shrink(self.name, disk, volume.size)
+        if size > volume.size:
+            volumes.extend(self.deployment, volume, size)
+        if server.is_on:
+            self._guest().grow(key, disk.mount, size)
 
     def _volume(self, disk: Disk, use: str) -> Volume:
         if disk.volume_id is not None:
@@ -420,7 +404,7 @@ class Changing:
         return servers.require(self.deployment, self.name)
 
     def _guest(self) -> RunningMachine:
-        return self.deployment.guest(self.machine)
+        return self.deployment.guest(self.resource)
 
 
 def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
@@ -435,7 +419,7 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
         server = servers.find(deployment, name)
         if server is None or not server.is_on:
             return
-        _let_go(deployment, recorded)
+        let_go(deployment.reach(place))
         if data is not Data.DELETE:
             with suppress(NotReady):  # its time is over
                 servers.stop(deployment, server)
@@ -448,7 +432,9 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
     rest = partial(_delete_rest, deployment, name, data)
     yield Step(f"stop {name}", stop, stops=EVERY_SERVICE)
     yield Step(f"delete the server of {name}", delete_server)
-    yield Step(f"delete the ports and volumes of {name}{_fate(deployment, name, data)}", rest)
+    kept = None if data is Data.DELETE else volumes.find(deployment, name, volumes.DATA)
+    stays = fate(data, kept.name) if kept else ""
+    yield Step(f"delete the ports and volumes of {name}{stays}", rest)
 
 
 def _delete_rest(deployment: Deployment, name: str, data: Data) -> None:
@@ -459,20 +445,3 @@ def _delete_rest(deployment: Deployment, name: str, data: Data) -> None:
     for use in (volumes.OS, volumes.DATA) if data is Data.DELETE else (volumes.OS,):
         for volume in volumes.of_machine(deployment, name, use):
             volumes.delete(deployment, volume)
-
-
-def _fate(deployment: Deployment, name: str, data: Data) -> str:
-    found = None if data is Data.DELETE else volumes.find(deployment, name, volumes.DATA)
-    if found is None:
-        return ""
-    stays = f"; its data stays in {found.name}"
-    return f"{stays}, and is not used again" if data is Data.ASIDE else stays
-
-
-def _let_go(deployment: Deployment, recorded: Recorded) -> None:
-    """Close the connection into the machine; otherwise it may take a minute to time out."""
-    place = recorded.place
-    user = str(place.get("user") or deployment.settings.admin.user)
-    way = deployment.reach(str(place["machine"]), str(place["address"]), user)
-    if isinstance(way, GuestReach):
-        way.close()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
+
+from openstack.exceptions import NotFoundException
 
 from pgstead.errors import NotReady, PlatformError
 from pgstead.platforms.openstack import deadlines
@@ -29,25 +31,21 @@ RESERVED = "reserved"
 
 
 @dataclass(frozen=True, slots=True)
-class Volume:
+class Volume(deadlines.Begun):
     """A volume; `size` is in GiB, `servers` are the ids of those that it is attached to."""
 
-    id: str
-    name: str
-    status: str
     size: int
     machine: str
     use: str
     servers: tuple[str, ...]
     aside: bool
     holds_data: bool
-    created: datetime
 
 
 def of_stack(deployment: Deployment) -> list[Volume]:
     """Every volume that the stack created, including old data."""
     with explained("list of volumes"):
-        return list(_own(deployment, deployment.cloud.block_storage.volumes()))
+        return _own(deployment)
 
 
 def find(deployment: Deployment, machine: str, use: str) -> Volume | None:
@@ -59,7 +57,7 @@ def of_machine(deployment: Deployment, machine: str, use: str) -> list[Volume]:
     """All of a machine's volumes for that use, except for old data: one, or none."""
     name = deployment.naming.volume(machine, use)
     with explained(f"volume {name}"):
-        found = list(_own(deployment, deployment.cloud.block_storage.volumes(name=name)))
+        found = _own(deployment, name=name)
     return [one for one in found if (one.machine, one.use) == (machine, use) and not one.aside]
 
 
@@ -82,10 +80,9 @@ def of_any(deployment: Deployment) -> list[tuple[str, Volume]]:
     return [(ident, _volume(one)) for ident, one in zip(ids, found, strict=True) if ident]
 
 
-def _own(deployment: Deployment, found: Iterable[Any]) -> Iterable[Volume]:
-    for one in found:
-        if (one.metadata or {}).get(STACK_ID) == deployment.naming.stack_id:
-            yield _volume(one)
+def _own(deployment: Deployment, **query: Any) -> list[Volume]:
+    found, ours = deployment.cloud.block_storage.volumes(**query), deployment.naming.stack_id
+    return [_volume(one) for one in found if (one.metadata or {}).get(STACK_ID) == ours]
 
 
 def _volume(one: Any) -> Volume:
@@ -132,8 +129,6 @@ def make(
 
 def get(deployment: Deployment, volume: Volume) -> Volume | None:
     """Read a volume again from the cloud; None once it is gone."""
-    from openstack.exceptions import NotFoundException  # noqa: PLC0415 - as the SDK tells it
-
     with explained(f"volume {volume.name}"):
         try:
             return _volume(deployment.cloud.block_storage.get_volume(volume.id))
@@ -270,8 +265,6 @@ def release_reservations(deployment: Deployment, volume: Volume) -> None:
 
 
 def _is_known(deployment: Deployment, server: Any) -> bool:
-    from openstack.exceptions import NotFoundException  # noqa: PLC0415 - as the SDK tells it
-
     if not server:  # it is reserved for something else
         return True
     try:

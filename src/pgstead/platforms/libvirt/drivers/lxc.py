@@ -18,7 +18,7 @@ import libvirt
 
 from pgstead.agent.common.files import write_durably
 from pgstead.errors import PlatformError
-from pgstead.machine import Disk, Guest
+from pgstead.machine import Guest
 from pgstead.platforms.libvirt import domains, folders, volumes
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.console import Console
@@ -54,13 +54,20 @@ class Lxc:
         return replace(
             guest,
             os_disk=replace(guest.os_disk, size=None),
-            data_disk=_without_size(guest.data_disk),
+            data_disk=guest.data_disk and replace(guest.data_disk, size=None),
             nics=tuple(replace(nic, match=f"eth{n}") for n, nic in enumerate(guest.nics)),
         )
 
     def upload_image(self, host: Host, pool: str, file: Path, suffix: str) -> Volume:
-        """A folder with the contents of a tar of a root file system."""
-        return unpack_image(host, pool, file, suffix)
+        """Unpack a tar of a root file system, once. Raises `PlatformError` for another file."""
+        if not _is_tar(file):
+            raise PlatformError(
+                f"{file} is not a tar of a root file system, which containers are made from",
+                hint="`pgstead image build --rootfs FILE` writes one",
+            ).about("image", value=str(file))
+        made = make_folder(host, pool, volumes.image_name(file, suffix))
+        fill(Path(made.path), file)
+        return made
 
     def clone(self, host: Host, pool: str, name: str, base: Volume, size: int | None) -> Volume:
         """The folder of a machine's system. Raises `PlatformError` for a disk's image."""
@@ -139,10 +146,6 @@ class Lxc:
             host.connection.defineXMLFlags(text, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
 
 
-def _without_size(disk: Disk | None) -> Disk | None:
-    return None if disk is None else replace(disk, size=None)
-
-
 def _seed(tree: ET.Element) -> ET.Element | None:
     for each in tree.iterfind("devices/filesystem"):
         target = each.find("target")
@@ -159,21 +162,6 @@ def make_folder(host: Host, pool: str, name: str) -> Volume:
             hint="run pgstead on that machine, with the URI lxc:///system",
         )
     return volumes.find(host, pool, name) or volumes.make_folder(host, pool, name)
-
-
-def unpack_image(host: Host, pool: str, file: Path, suffix: str) -> Volume:
-    """Unpack a tar of a root file system as the base of containers; only once.
-
-    Raises `PlatformError` if the file is not a tar.
-    """
-    if not _is_tar(file):
-        raise PlatformError(
-            f"{file} is not a tar of a root file system, which containers are made from",
-            hint="`pgstead image build --rootfs FILE` writes one",
-        ).about("image", value=str(file))
-    made = make_folder(host, pool, volumes.image_name(file, suffix))
-    fill(Path(made.path), file)
-    return made
 
 
 def fill(root: Path, file: Path) -> None:

@@ -16,10 +16,12 @@ from pgstead.machine import Guest
 from pgstead.platforms.libvirt import domains, volumes
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.console import Console
-from pgstead.platforms.libvirt.domain_xml import SEED_DEVICE, Domain, domain_xml, parsed, sources
+from pgstead.platforms.libvirt.domain_xml import SEED_DEVICE, Domain, parsed, sources
 from pgstead.platforms.libvirt.errors import explained
+from pgstead.platforms.libvirt.metadata import URI, escaped
 from pgstead.platforms.libvirt.names import DATA_SERIAL
 from pgstead.platforms.libvirt.volumes import Volume
+from pgstead.render import render
 
 
 class Qemu:
@@ -50,7 +52,8 @@ class Qemu:
         return volumes.upload(host, pool, name, seed_image(files))
 
     def xml(self, domain: Domain) -> str:
-        return domain_xml(domain)
+        about = {"metadata_uri": URI, "metadata": escaped(domain.metadata)}
+        return render("pgstead.platforms.libvirt", "domain.xml.j2", domain=domain, **about)
 
     def start(self, host: Host, domain: Any) -> Console:
         """Start it paused, to open the console before the first instruction."""
