@@ -194,9 +194,8 @@ def wait_until_done(guest: Guest, machine: subprocess.Popen[bytes]) -> None:
         return "\n".join(guest.console.read_text(errors="replace").splitlines()[-5:])
 
     wait(done, deadline=BOOT_SECONDS, what="cloud-init's end", error=last)
-    transport = guest.agent.transport
-    assert isinstance(transport, AgentTransport)
-    assert transport.ping()
+    assert isinstance(guest.agent.transport, AgentTransport)
+    assert guest.agent.run(["true"]).code == 0
 
 
 def test_cloud_init_ends_without_error(guest: Guest) -> None:

@@ -6,6 +6,7 @@ together are the only copy, so the user has to accept the loss.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
@@ -82,10 +83,7 @@ def renewed(clusters: Collection[str], recorded: Mapping[str, Recorded]) -> dict
 
 def names(refused: Collection[Change]) -> tuple[str, ...]:
     """The addresses to name to create these again: a cluster instead of its members."""
-    sizes: dict[str, int] = {}
-    for change in refused:
-        cluster = _group(change)
-        sizes[cluster] = sizes.get(cluster, 0) + 1
+    sizes = Counter(map(_group, refused))
     found = (_group(change) if sizes[_group(change)] > 1 else change.address for change in refused)
     return tuple(dict.fromkeys(found))
 

@@ -136,11 +136,7 @@ class MemoryPlatform:
     def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:
         """The next addresses of a private network."""
         used = set(taken.values())
-        first = int(NETWORK.network_address) + 1
-        free = (
-            str(ipaddress.ip_address(first + offset)) for offset in range(NETWORK.num_addresses)
-        )
-        unused = (address for address in free if address not in used)
+        unused = (address for address in map(str, NETWORK.hosts()) if address not in used)
         return dict(zip(machines, unused, strict=False))
 
     def occupied(self, given: Mapping[str, str]) -> Mapping[str, str]:

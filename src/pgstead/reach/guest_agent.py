@@ -54,14 +54,6 @@ class AgentTransport:
     machine: str
     call: Call
 
-    def ping(self) -> bool:
-        """Whether the agent answers."""
-        try:
-            self._ask("guest-ping")
-        except PlatformError:
-            return False
-        return True
-
     def execute(self, argv: Sequence[str], *, timeout: float) -> Finished:
         """Run a command; see `reach.guest.Transport.execute`."""
         # By a shell: for it, a missing program is an exit code and not an error of the agent.
@@ -121,11 +113,8 @@ class AgentTransport:
         except NotReady as error:
             raise late(self.machine, argv, timeout) from error
 
-    def _ask(self, command: str, arguments: Mapping[str, object] | None = None) -> Any:
-        message: dict[str, object] = {"execute": command}
-        if arguments is not None:
-            message["arguments"] = arguments
-        answer = _parsed(self.call(json.dumps(message)))
+    def _ask(self, command: str, arguments: Mapping[str, object]) -> Any:
+        answer = _parsed(self.call(json.dumps({"execute": command, "arguments": arguments})))
         if answer is None or "return" not in answer:
             raise self._odd(_description(answer))
         return answer["return"]

@@ -84,7 +84,7 @@ def test_what_this_machine_lacks_is_told(
     monkeypatch.setattr("shutil.which", lambda *_, **__: nft)
     monkeypatch.setattr("pgstead.platforms.local.faults.mounted", lambda: root)
     made = Cutting("x", lambda: pytest.fail("nobody asks the supervisor"))
-    assert why in (made.cannot() or "")
+    assert why in (made.obstacle or "")
     made_to_break = LocalBreaking(lambda _: pytest.fail("nobody is looked at"), made)
     assert why in (made_to_break.cannot(Breakage.CUT, "a") or "")
     with pytest.raises(Refused, match=why):

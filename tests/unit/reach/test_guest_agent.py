@@ -14,7 +14,7 @@ import pytest
 from pgstead.errors import PlatformError
 from pgstead.machine import File
 from pgstead.reach import guest_agent
-from pgstead.reach.guest_agent import AgentTransport, agent_reach
+from pgstead.reach.guest_agent import agent_reach
 
 ME = getpass.getuser()
 
@@ -37,9 +37,6 @@ class Agent:
             error = {"class": "CommandNotFound", "desc": f"The command {name} has not been found"}
             return json.dumps({"error": error})
         return json.dumps({"return": getattr(self, name)(**message.get("arguments", {}))})
-
-    def guest_ping(self) -> dict[str, Any]:
-        return {}
 
     def guest_exec(self, **words: Any) -> dict[str, Any]:
         argv = [words["path"], *words["arg"]]
@@ -160,8 +157,9 @@ def test_the_agent_answers_or_not(agent: Agent) -> None:
     def silent(command: str) -> str:
         raise PlatformError("machine vm1 cannot be reached by its guest agent: not connected")
 
-    assert AgentTransport("vm1", agent).ping()
-    assert not AgentTransport("vm1", silent).ping()
+    assert agent_reach("vm1", agent).run(["true"]).code == 0
+    with pytest.raises(PlatformError, match="not connected"):
+        agent_reach("vm1", silent).run(["true"])
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,11 @@ from typing import Any
 from pgstead.engine.lost import CLUSTER
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, Unreachable
+from pgstead.machine import Machine
 from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Digest, Found
 from pgstead.platforms.guests import inside
+from pgstead.platforms.guests.attributes import is_inside
 from pgstead.platforms.guests.inside import Seen
 from pgstead.platforms.guests.trials import of_machine
 from pgstead.platforms.hosts import disks
@@ -26,9 +28,13 @@ SECONDS = 30.0
 HOST = "host"
 
 
-def card(deployment: Deployment, place: Mapping[str, Any]) -> str:
+def card(deployment: Deployment, machine: Machine) -> str:
     """The text of the file that says whose machine it is, and what the state has recorded."""
-    told = {"stack": deployment.stack, "id": deployment.stack_id, "place": dict(place)}
+    told = {
+        "stack": deployment.stack,
+        "id": deployment.stack_id,
+        "place": deployment.place(machine),
+    }
     return json.dumps(told, indent=1, sort_keys=True) + "\n"
 
 
@@ -40,8 +46,6 @@ def observe(
     hosts: dict[HostLogin, list[_Look]] = {}
     for look in filter(None, looks.values()):
         hosts.setdefault(look.login, []).append(look)
-    if not hosts:
-        return dict.fromkeys(targets)
     told = side_by_side(lambda login: _ask(deployment, login, hosts[login]), hosts)
     answers = dict(zip(hosts, told, strict=True))
     return {
@@ -74,9 +78,13 @@ def _look_at(deployment: Deployment, target: Resource | Recorded) -> _Look | Non
     known = deployment.recorded().get(target.address)
     place = known.place if known is not None and HOST in known.place else target.place
     places = recorded_places(deployment.stack, place)
-    there = _there(target, places)
+    there = (
+        resource_there(target, places)
+        if isinstance(target, Resource)
+        else _recorded_there(target, places)
+    )
     gone = inside.unwanted(there, None if known is None else _recorded_there(known, places))
-    wanted = [key for key in there.values if key.partition(":")[0] in _SEEN]
+    wanted = [key for key in there.values if is_inside(key)]
     return _Look(deployment.login_of(place), place, places, there, tuple(wanted), tuple(gone))
 
 
@@ -123,9 +131,6 @@ def _machine(deployment: Deployment, look: _Look, answer: _Answer, digest: Diges
     return Present(here, seen.notes(look.there), labels)
 
 
-_SEEN = ("file", "mode", "directory", "service", "running", "package", "setup")
-
-
 def _foreign(deployment: Deployment, place: Mapping[str, Any], text: str) -> str | None:
     """Why a machine is not this stack's, but that of another one with the same name."""
     if _read(text).get("id") == deployment.stack_id:
@@ -144,12 +149,10 @@ def _read(text: str) -> Mapping[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _there(target: Resource | Recorded, places: Places) -> Resource | Recorded:
-    """The target with the keys that its values have on the host."""
-    if isinstance(target, Recorded):
-        return _recorded_there(target, places)
-    keys = {places.key_there(key): one for key, one in target.attributes.items() if key != HOST}
-    return replace(target, attributes=keys)
+def resource_there(resource: Resource, places: Places) -> Resource:
+    """The resource with the keys that its attributes have on the host."""
+    keys = {places.key_there(key): one for key, one in resource.attributes.items() if key != HOST}
+    return replace(resource, attributes=keys)
 
 
 def _recorded_there(known: Recorded, places: Places) -> Recorded:

@@ -18,7 +18,7 @@ from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
 from pgstead.platforms.hosts import disks, observe, placement, preflight, processes, steps, systems
 from pgstead.platforms.hosts.capacity import capacity_of
-from pgstead.platforms.hosts.deployment import Connect, Deployment, MachineReach
+from pgstead.platforms.hosts.deployment import Deployment, MachineReach
 from pgstead.platforms.hosts.faults import HostBreaking
 from pgstead.platforms.hosts.places import Places, recorded_places
 from pgstead.platforms.hosts.power import HostPower
@@ -35,8 +35,7 @@ MOUNT_SECONDS = 120.0
 class HostsPlatform:
     """Implements `platforms.base.Platform`. Its methods may be used from several threads.
 
-    `kinds` says what each machine is (`placing.kind`), `recorded` gives the state's records, and
-    `connect` replaces ssh as the way to a host.
+    `kinds` says what each machine is (`placement.kind`); `recorded` gives the state's records.
     """
 
     kind: ClassVar[str] = "hosts"
@@ -50,10 +49,9 @@ class HostsPlatform:
         *,
         kinds: Mapping[str, str],
         recorded: Callable[[], Mapping[str, Recorded]] = dict,
-        connect: Connect | None = None,
     ) -> None:
         self.kinds = kinds
-        self.deployment = Deployment(settings, stack_name, stack_id, recorded, connect)
+        self.deployment = Deployment(settings, stack_name, stack_id, recorded)
         self.systems = systems.Systems(self.deployment)
         self.host_power: HostPower | None = None
         if settings.power is not None:

@@ -60,7 +60,6 @@ class HostReport:
     lacking: tuple[str, ...]
     listeners: Mapping[int, str]
     unreachable: Mapping[str, Sequence[int]]
-    has_address: bool = True
     absent: tuple[str, ...] = ()
     sources: Mapping[str, str] = field(default_factory=dict)
 
@@ -258,7 +257,7 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
         # Stacks on secondary IPv4 addresses have always been let through.
         checked = own.private_address or ":" in peer
         sources = {peer: told["sources"][peer]} if checked and peer in told["sources"] else {}
-        return HostReport((), listeners, told["unreachable"], not absent, absent, sources)
+        return HostReport((), listeners, told["unreachable"], absent, sources)
 
     return dict(zip(ports, side_by_side(ask, ports), strict=True))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -16,11 +15,10 @@ from pgstead.machine import File, Machine, OnChange
 from pgstead.parallel import side_by_side
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.guests.installation import write_and_set_up
-from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.guests.steps import SoftwareUpdate, settle
 from pgstead.platforms.hosts import disks, packages
 from pgstead.platforms.hosts.deployment import Deployment
-from pgstead.platforms.hosts.observe import HOST, card
+from pgstead.platforms.hosts.observe import HOST, card, resource_there
 from pgstead.platforms.hosts.packages import LEFT_ALONE, NO_MAIN_CLUSTER
 from pgstead.platforms.hosts.places import CARD, Places, recorded_places
 from pgstead.platforms.hosts.processes import KILL_SECONDS, Processes
@@ -43,14 +41,14 @@ def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, st
     def set_up() -> None:
         guest = deployment.guest(machine)
         _guard(deployment, machine)
-        if _has(guest, str(files.done)):
+        if guest.way.run(["test", "-e", str(files.done)]).code == 0:
             return  # services that run are not to be started again
-        guest.way.push(File(places.card, card(deployment, resource_place(resource)), mode=0o644))
+        guest.way.push(File(places.card, card(deployment, machine), mode=0o644))
         write_and_set_up(guest, bindings, setup=files)
 
     def ready() -> None:
         guest = deployment.guest(machine)
-        settle(guest, _there(resource, places))
+        settle(guest, resource_there(resource, places))
         guest.wait_ready(machine.software.services)
 
     yield Step(f"install packages on {host}", partial(packages.prepare, deployment, host))
@@ -58,38 +56,10 @@ def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, st
     yield Step(f"wait until {machine.name} is ready", ready)
 
 
-def resource_place(resource: Resource) -> Mapping[str, object]:
-    """What the platform itself recorded of a machine; clusters add what is theirs."""
-    return {key: one for key, one in resource.place.items() if key in _PLACE}
-
-
-_PLACE = (
-    "machine",
-    HOST,
-    "address",
-    "base",
-    "data",
-    "postgresql",
-    "ssh",
-    "dns_name",
-    "private_address",
-)
-
-
 def _guard(deployment: Deployment, machine: Machine) -> None:
     place = deployment.place(machine)
     services = [one.name for one in machine.software.services]
     disks.guard(deployment.on_host(deployment.login_of(place)), deployment.stack, place, services)
-
-
-def _has(guest: RunningMachine, path: str) -> bool:
-    return guest.way.run(["test", "-e", path]).code == 0
-
-
-def _there(resource: Resource, places: Places) -> Resource:
-    """The resource with the keys that its attributes have on the host."""
-    keys = {places.key_there(key): one for key, one in resource.attributes.items() if key != HOST}
-    return replace(resource, attributes=keys)
 
 
 def update(deployment: Deployment, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
@@ -102,7 +72,9 @@ def update(deployment: Deployment, resource: Resource, changed: Mapping[str, OnC
         if not there:
             return
     brought = any(key.partition(":")[0] in ("package", "setup") for key in changed)
-    steps = SoftwareUpdate(_there(resource, places), lambda: deployment.guest(machine)).steps(there)
+    steps = SoftwareUpdate(
+        resource_there(resource, places), lambda: deployment.guest(machine)
+    ).steps(there)
     if brought and deployment.settings.packages == "push":
         host = deployment.host_at(machine.address)
         yield Step(f"install packages on {host}", partial(packages.prepare, deployment, host))

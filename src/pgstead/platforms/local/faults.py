@@ -35,7 +35,7 @@ class LocalBreaking:
             return SHARED_CLOCK
         if what is Breakage.SEVERAL_CUTS:
             return "the local platform has one cut in a stack at a time"
-        return self.cutting.cannot() if what is Breakage.CUT else None
+        return self.cutting.obstacle if what is Breakage.CUT else None
 
     def processes(self, machine: str) -> tuple[Process, ...]:
         mine = self.services(machine).processes()
@@ -116,12 +116,9 @@ class Cutting:
         root = mounted()
         return ControlGroups(root, f"pgstead-{self.stack_id}") if root else None
 
-    def cannot(self) -> str | None:
-        """Why packets cannot be lost here; None if they can."""
-        return self._reason
-
     @cached_property
-    def _reason(self) -> str | None:
+    def obstacle(self) -> str | None:
+        """Why packets cannot be lost here; None if they can."""
         if os.geteuid() != 0:
             return "on the local platform only root may have the kernel drop packets"
         if self._nft is None:
@@ -143,7 +140,7 @@ class Cutting:
 
     def cut(self, cut: Cut, processes_of: ProcessesOf) -> None:
         """Lose those packets; this replaces an earlier cut. Raises `Refused`."""
-        reason, groups = self.cannot(), self._groups
+        reason, groups = self.obstacle, self._groups
         if reason or groups is None:
             raise Refused(f"{cut.machine} cannot be cut off: {reason}")
         self.mend()

@@ -283,8 +283,8 @@ class LocalPlatform:
             acting=self.account.acting,
             environment=environment(self._stack_id, machine, REACH, here.folder),
             user=self.account.user,
-            service_states=lambda names: service_states(
-                self.places, self.supervisor, machine, names
+            service_states=lambda names: list(
+                service_states(self.places, self.supervisor, machine, names)
             ),
         )
 

@@ -63,7 +63,11 @@ def of_stack(stack_id: str, machines: Path, uid: int) -> list[Process]:
     known = {one.pid: one for one in own if one.machine}
     unknown = [one for one in own if not one.machine]
     while True:  # children of children, until no more are found
-        found = [_child(one, known[one.parent]) for one in unknown if one.parent in known]
+        found = [
+            replace(one, machine=parent.machine, service=parent.service)
+            for one in unknown
+            if (parent := known.get(one.parent))
+        ]
         known.update({one.pid: one for one in found})
         unknown = [one for one in unknown if one.pid not in known]
         if not found:
@@ -150,12 +154,6 @@ def _holds(pid: int, lock: Path) -> bool:
     return now is not None and now.name != WAITING_FOR_LOCK
 
 
-def holds_socket(processes: Iterable[Process], inodes: frozenset[int]) -> bool:
-    """Whether one of them has one of those sockets open."""
-    names = {f"socket:[{inode}]" for inode in inodes}
-    return any(names & set(_open_files(one.pid)) for one in processes)
-
-
 def open_sockets(processes: Iterable[Process]) -> frozenset[int]:
     """The inodes of all sockets that they have open."""
     names = (name for one in processes for name in _open_files(one.pid))
@@ -194,18 +192,10 @@ def _marked(process: Process, stack_id: str, machines: Path) -> Process:
     environment = _environment(process.pid)
     stack, _, machine = environment.get(MACHINE_MARK, "").partition("/")
     if stack == stack_id and machine:
-        return _belonging(process, machine, environment.get(SERVICE_MARK, ""))
+        return replace(process, machine=machine, service=environment.get(SERVICE_MARK, ""))
     if process.name == POSTGRES:
-        return _belonging(process, _machine_of_postgres(process.pid, machines), "")
+        return replace(process, machine=_machine_of_postgres(process.pid, machines))
     return process
-
-
-def _belonging(process: Process, machine: str, service: str) -> Process:
-    return replace(process, machine=machine, service=service)
-
-
-def _child(process: Process, parent: Process) -> Process:
-    return _belonging(process, parent.machine, parent.service)
 
 
 def _command(pid: int) -> list[str]:

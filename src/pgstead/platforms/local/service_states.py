@@ -18,14 +18,8 @@ _LOG_BYTES = 1 << 20
 
 def service_states(
     places: Places, supervisor: Supervisor, machine: str, names: Sequence[str]
-) -> list[ServiceState]:
-    """Of those that the supervisor knows. It forgets the services of a machine that is stopped."""
-    return list(_states(places, supervisor, machine, names))
-
-
-def _states(
-    places: Places, supervisor: Supervisor, machine: str, names: Sequence[str]
 ) -> Iterator[ServiceState]:
+    """Of those that the supervisor knows. It forgets the services of a machine that is stopped."""
     programs = supervisor.programs()
     with places.account.acting():
         history = tail_of(places.supervisor / "supervisord.log", _LOG_BYTES, _LOG_BYTES)

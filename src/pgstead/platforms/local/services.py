@@ -88,7 +88,7 @@ class Services:
         """Have a service read its files again; one that does not run reads them at its start."""
         service = self.card.service(name)
         number = signal.Signals[f"SIG{service.reload_signal}"]
-        for process in self._main_processes(service):
+        for process in self.main_processes(service.name):
             _wait_listening(process, number, service.deadline)
             processes.send(process, number)
 
@@ -103,7 +103,7 @@ class Services:
         """Stop a service cleanly; it stays stopped until the next start."""
         if self.supervisor.answers():
             self.supervisor.stop(self._program(service), service.stop_seconds)
-        self._end(self._main_processes(service), service)
+        self._end(self.main_processes(service.name), service)
 
     def stop_all(self) -> None:
         """Stop everything that runs on the machine cleanly, and verify that it is gone."""
@@ -167,7 +167,7 @@ class Services:
 
     def main_processes(self, name: str) -> list[Process]:
         """The main processes of a service; more than one if an earlier supervisor left one."""
-        return self._main_processes(self.card.service(name))
+        return processes.holders(self.here.lock(name), self.processes())
 
     def kill_all(self) -> None:
         """Kill every process of the machine and verify that all are gone."""
@@ -188,7 +188,7 @@ class Services:
         parent = self.supervisor.pid()
         if parent is None:  # it was just killed: no process is an orphan for sure
             return
-        orphans = [one for one in self._main_processes(service) if one.parent != parent]
+        orphans = [one for one in self.main_processes(service.name) if one.parent != parent]
         if service.name in ADOPTED:
             self._kill(orphans)
         elif orphans:
@@ -217,10 +217,6 @@ class Services:
     def _program(self, service: ServiceCard) -> str:
         return program_name(service.name, self.card.machine)
 
-    def _main_processes(self, service: ServiceCard) -> list[Process]:
-        """The service's main process, and one left by an earlier supervisor, if there is one."""
-        return processes.holders(self.here.lock(service.name), self.processes())
-
     def _wait_ready(self, service: ServiceCard) -> None:
         name = f"{service.name} on {self.card.machine}"
         port = f" on {self.card.address}:{service.port}" if service.port else ""
@@ -246,7 +242,7 @@ class Services:
         main = processes.holders(self.here.lock(service.name), mine)
         if program.pid not in [one.pid for one in main]:
             return None
-        return True if not service.port or processes.holds_socket(mine, inodes) else None
+        return not service.port or bool(inodes & processes.open_sockets(mine))
 
     def _death(self, service: ServiceCard, program: Program | None) -> PlatformError:
         name = f"{service.name} on {self.card.machine}"

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Iterable
+import sys
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Literal
 
 from pgstead.errors import PlatformError
 
@@ -77,27 +77,19 @@ def who_listens(address: str, port: int) -> str:
     return "another user's process"
 
 
-def _read(table: Path) -> list[Listener]:
-    return [_listener(row[1], int(row[9])) for row in _rows(table) if row[3] == _LISTEN]
-
-
-def _rows(table: Path) -> list[list[str]]:
-    """Rows of the kernel's table: local and remote address, state, inode at 1, 2, 3 and 9."""
+def _read(table: Path) -> Iterator[Listener]:
+    """A row of the kernel's table has the local address, the state and the inode at 1, 3 and 9."""
     try:
-        return [line.split() for line in table.read_text().splitlines()[1:]]
+        lines = table.read_text().splitlines()[1:]
     except OSError:
-        return []
-
-
-def _listener(local: str, inode: int) -> Listener:
-    address, _, port = local.partition(":")
-    return Listener(int(port, 16), address, address in _ANY, inode)
+        return
+    for row in map(str.split, lines):
+        if row[3] == _LISTEN:
+            address, _, port = row[1].partition(":")
+            yield Listener(int(port, 16), address, address in _ANY, int(row[9]))
 
 
 def _kernel_form(address: str) -> str:
     """An IPv4 address as in the kernel's table: its bytes in host order, in hexadecimal."""
     packed = IPv4Address(address).packed
-    return f"{int.from_bytes(packed, _BYTE_ORDER):08X}"
-
-
-_BYTE_ORDER: Literal["little", "big"] = "little" if socket.htons(1) != 1 else "big"
+    return f"{int.from_bytes(packed, sys.byteorder):08X}"

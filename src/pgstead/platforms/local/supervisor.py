@@ -15,7 +15,7 @@ import threading
 import time
 import xmlrpc.client
 from collections.abc import Callable, Collection, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from importlib.resources import files
@@ -115,9 +115,7 @@ class Supervisor:
         """Whether it runs and accepts commands."""
         try:
             self._call("getState", timeout=5.0)
-        except NotListeningError:
-            return False
-        except xmlrpc.client.Fault:  # it shuts down
+        except (NotListeningError, xmlrpc.client.Fault):  # the latter while it shuts down
             return False
         return True
 
@@ -308,9 +306,25 @@ class Supervisor:
                 ) from fault
 
     def _call(self, method: str, *arguments: str | bool, timeout: float = 30.0) -> Any:
-        socket = self._places.supervisor_socket
-        account = self._places.account
-        return call(socket, f"supervisor.{method}", *arguments, timeout=timeout, account=account)
+        """The answer of one of supervisord's methods, e.g. `getState`.
+
+        Raises `NotListeningError` if nobody answers, and `xmlrpc.client.Fault` as the answer says.
+        """
+        path, method = self._places.supervisor_socket, f"supervisor.{method}"
+        body = xmlrpc.client.dumps(arguments, method).encode()
+        connection = _Connection(path, timeout, self._places.account)
+        try:
+            connection.request("POST", "/RPC2", body, {"Content-Type": "text/xml"})
+            response = connection.getresponse()
+            answer = response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise NotListeningError(f"no supervisor answers at {path}: {error}") from error
+        finally:
+            connection.close()
+        if response.status != http.client.OK:
+            raise PlatformError(f"the supervisor answered {method} with {response.status}")
+        ((value,), _) = xmlrpc.client.loads(answer)
+        return value
 
     @property
     def _active(self) -> Path:
@@ -386,41 +400,12 @@ def _value(text: str | Path) -> str:
 
 
 class _Connection(http.client.HTTPConnection):
-    def __init__(self, path: Path, timeout: float, account: Account | None) -> None:
+    def __init__(self, path: Path, timeout: float, account: Account) -> None:
         super().__init__("localhost", timeout=timeout)
-        self._path, self._acting = path, account.acting if account else nullcontext
+        self._path, self._account = path, account
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.sock.settimeout(self.timeout)
-        with self._acting():
+        with self._account.acting():  # it owns the socket's folder
             self.sock.connect(str(self._path))
-
-
-def call(
-    path: Path,
-    method: str,
-    *arguments: str | bool,
-    timeout: float = 30.0,
-    account: Account | None = None,
-) -> Any:
-    """The answer of a method, e.g. `supervisor.getState`; `account` owns the socket's folder.
-
-    Raises `NotListeningError` if nobody answers, and `xmlrpc.client.Fault` as the answer says.
-    """
-    body = xmlrpc.client.dumps(arguments, method).encode()
-    connection = _Connection(path, timeout, account)
-    try:
-        connection.request("POST", "/RPC2", body, {"Content-Type": "text/xml"})
-        response = connection.getresponse()
-        answer = response.read()
-    except (OSError, http.client.HTTPException) as error:
-        raise NotListeningError(f"no supervisor answers at {path}: {error}") from error
-    finally:
-        connection.close()
-        if connection.sock:
-            connection.sock.close()
-    if response.status != http.client.OK:
-        raise PlatformError(f"the supervisor answered {method} with {response.status}")
-    ((value,), _) = xmlrpc.client.loads(answer)
-    return value

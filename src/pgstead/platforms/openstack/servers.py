@@ -78,32 +78,27 @@ class Server(deadlines.Begun):
 
 def of_stack(deployment: Deployment) -> dict[str, Server]:
     """Every server of the stack, by machine, from one list."""
-    with explained("list of servers"):
-        found = [
-            _server(one) for one in deployment.cloud.compute.servers(tags=deployment.naming.tag)
-        ]
-    return {o.machine: o for o in found if _is_own(deployment, o) and o.status not in _GONE}
+    found = _listed(deployment, "list of servers", tags=deployment.naming.tag)
+    return {one.machine: one for one in found if _is_own(deployment, one)}
 
 
 def of_name(deployment: Deployment) -> list[Server]:
     """Every server of stacks of this name, whatever their id."""
-    with explained("list of servers"):
-        listed = deployment.cloud.compute.servers(tags=deployment.naming.name_tag)
-        found = [_server(one) for one in listed]
-    same = (one for one in found if one.about.get(STACK) == deployment.naming.stack)
-    return [one for one in same if one.status not in _GONE]
+    found = _listed(deployment, "list of servers", tags=deployment.naming.name_tag)
+    return [one for one in found if one.about.get(STACK) == deployment.naming.stack]
 
 
 def find(deployment: Deployment, machine: str) -> Server | None:
     """A machine's server, found by its name and its marks."""
-    name = deployment.naming.server(machine)
-    with explained(f"server {name}"):
-        listed = deployment.cloud.compute.servers(
-            tags=deployment.naming.tag, name=f"^{re.escape(name)}$"
-        )
-        found = [_server(one) for one in listed]
-    mine = (one for one in found if one.machine == machine and one.status not in _GONE)
-    return next((one for one in mine if _is_own(deployment, one)), None)
+    name, tag = deployment.naming.server(machine), deployment.naming.tag
+    found = _listed(deployment, f"server {name}", tags=tag, name=f"^{re.escape(name)}$")
+    return next((one for one in found if one.machine == machine and _is_own(deployment, one)), None)
+
+
+def _listed(deployment: Deployment, what: str, **query: Any) -> list[Server]:
+    with explained(what):
+        found = map(_server, deployment.cloud.compute.servers(**query))
+        return [one for one in found if one.status not in _GONE]
 
 
 def require(deployment: Deployment, machine: str) -> Server:
