@@ -112,7 +112,7 @@ def _once_running(session: Session, names: Collection[str], seconds: float) -> S
 def await_reports(session: Session, plan: Plan) -> None:
     """Wait until the agents that this plan has started report; `status` names one that does not."""
     started = {
-        change.address.removeprefix(f"{MACHINE}.")
+        change.name
         for change in plan.pending
         if change.action in (Action.CREATE, Action.REPLACE)
         or change.changed.keys() & {f"service:{AGENT}", f"{RUNNING}{AGENT}"}
@@ -217,7 +217,7 @@ def offered(session: Session, plan: Plan) -> Plan:
     """The plan, with what an existing cluster gains by its first agents."""
     recorded = {one.address: one.recorded for one in plan.pending if one.recorded}
     updated = {one.address for one in plan.pending if one.action is Action.UPDATE}
-    told: dict[str, str] = {}
+    told: dict[str, list[str]] = {}
     for cluster in session.blueprint.timings if recorded else ():
         names = list(session.groups.patroni[cluster.scope].members)
         made = [name for name in names if was_made(recorded.get(f"{MACHINE}.{name}"))]
@@ -225,12 +225,13 @@ def offered(session: Session, plan: Plan) -> Plan:
             continue
         if FAILOVER in tasks_of(session.machine(made[0])) and not obstacle(cluster.settings):
             address = f"{MACHINE}.{made[0]}"
-            told[address] = _offer(session, cluster, in_place=address in updated)
-    plan = _with_reasons(_with_reasons(plan, told), _new_senders(session, plan))
-    return _with_reasons(plan, _new_guards(session, plan))
+            told[address] = [_offer(session, cluster, in_place=address in updated)]
+    for reasons in (told, _new_senders(session, plan), _new_guards(session, plan)):
+        plan = plan.with_reasons(reasons)
+    return plan
 
 
-def _new_guards(session: Session, plan: Plan) -> dict[str, str]:
+def _new_guards(session: Session, plan: Plan) -> dict[str, list[str]]:
     """What the promotion guard is for, at the first existing member of a cluster that gets it."""
     key = f"file:{PRE_PROMOTE}"
     gaining = {
@@ -245,35 +246,25 @@ def _new_guards(session: Session, plan: Plan) -> dict[str, str]:
         members = (f"{MACHINE}.{name}" for name in session.groups.patroni[cluster.scope].members)
         first = next((address for address in members if address in gaining), None)
         if first and replication and replication.synchronous and replication.strict:
-            told[first] = GUARD_OFFER
+            told[first] = [GUARD_OFFER]
     return told
 
 
-def _with_reasons(plan: Plan, told: Mapping[str, str]) -> Plan:
-    changes = tuple(
-        replace(one, reasons=(*one.reasons, told[one.address])) if one.address in told else one
-        for one in plan.changes
-    )
-    return replace(plan, changes=changes) if told else plan
-
-
-def _new_senders(session: Session, plan: Plan) -> dict[str, str]:
+def _new_senders(session: Session, plan: Plan) -> dict[str, list[str]]:
     """Where alerts will come from, for the first existing machine that gets its agent."""
     alerts = session.stack.alerts
     for one in plan.pending if alerts else ():
-        name = one.address.removeprefix(f"{MACHINE}.")
         if (
-            one.resource is None
-            or not was_made(one.recorded)
-            or f"service:{AGENT}" not in one.changed
-            or has_agent(session.state.recorded(), name)
+            one.resource is not None
+            and was_made(one.recorded)
+            and f"service:{AGENT}" in one.changed
+            and not has_agent(session.state.recorded(), one.name)
+            and ALERTS_TASK in tasks_of(session.machine(one.name))
         ):
-            continue
-        if ALERTS_TASK in tasks_of(session.machine(name)):
             how = "alerts.command runs on them, as postgres"
             how = how if alerts and alerts.command else "they must reach the URLs in alerts"
             words = f"the PostgreSQL machines send the alerts from now on, so {how}"
-            return {one.address: f"{words}; check that with `pgstead alerts test {session.file}`"}
+            return {one.address: [f"{words}; check that with `pgstead alerts test {session.file}`"]}
     return {}
 
 

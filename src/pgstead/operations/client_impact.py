@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 
 from pgstead.clusters import client_impact
 from pgstead.clusters.client_impact import Cluster, Pooling, Running, Stops
 from pgstead.clusters.client_waits import client_waits
 from pgstead.clusters.drain import drain_seconds
 from pgstead.clusters.groups import Groups, PatroniScope, those_made
-from pgstead.clusters.patroni import sites
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.config import needing_restart
 from pgstead.clusters.patroni.rolling_restart import Node, View
@@ -27,6 +25,7 @@ from pgstead.machine import OnChange
 from pgstead.modules.patroni_server.machine import HANDOVER
 from pgstead.modules.pooler import pgbouncer
 from pgstead.operations.session import Session
+from pgstead.operations.sites.refusals import is_following
 from pgstead.parallel import together
 from pgstead.platforms.base import HasHosts
 from pgstead.platforms.guests.attributes import SOFTWARE
@@ -108,13 +107,14 @@ def _asked(session: Session, plan: Plan, running: Running) -> Running:
     for scope, view in _views(session, groups):
         restarts = restarts_of(plan, scope, groups.machines, view)
         clusters.append(Cluster(scope, restarts, _why_slow(session, scope, restarts.leader)))
+    live = session.live_groups
     targets: dict[str, Pooled] = {
-        name: groups.standalone[name] for name in those_made(groups.standalone, recorded)
+        name: live.standalone[name] for name in those_made(live.standalone, recorded)
     }
-    for name, scope in groups.patroni.items():
+    for name, scope in live.patroni.items():
         made = {one: scope.poolers[one] for one in those_made(scope.poolers, recorded)}
         targets[name] = replace(scope, poolers=made)
-    poolers = together(partial(_pooler_settings, session), targets)
+    poolers = together(settings_of, targets)
     return replace(
         running,
         clusters=clusters,
@@ -130,14 +130,10 @@ def _asked(session: Session, plan: Plan, running: Running) -> Running:
     )
 
 
-def _pooler_settings(session: Session, target: Pooled) -> Mapping[str, Mapping[str, str] | None]:
-    return settings_of(target) if session.platform.has_servers else {}
-
-
 def _why_slow(session: Session, scope: PatroniScope, leader: str) -> str:
     """Why the handover cannot run on the leader's machine (`clusters.patroni.handover`)."""
     known = session.state.recorded().get(f"{MACHINE}.{leader}")
-    if scope.first.other_site and session.platform.has_servers and sites.follows(scope):
+    if scope.first.other_site and is_following(session):
         return "it follows another site"
     if known is None or f"file:{HANDOVER}" in known.values:
         return ""

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.agent.backups.repository_names import backups_title
+from pgstead.clusters.backups import calls
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
@@ -17,14 +18,17 @@ from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
+from pgstead.modules.parts import postgresql
+from pgstead.modules.patroni_server import release
 from pgstead.operations import alerts, platforms
+from pgstead.operations.backups.places import all_wanted, remembered
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
 from pgstead.operations.session import Session, archives, observe, open_session
 from pgstead.operations.sites import other_site, source
 from pgstead.operations.up import apply_plan
-from pgstead.parallel import together
+from pgstead.parallel import side_by_side
 from pgstead.platforms.guests.attributes import GIVEN_DATA
 from pgstead.spec.backup import Backup
 
@@ -59,7 +63,7 @@ def destroy(
         asking.warn((*lost_state, *other_site.before_destroying(session)))
         asking.warn(_of_import(session))
         providers = _providers(session)
-        made = _side_by_side(make_plan((), recorded, observe(recorded, providers)))
+        made = _all_at_once(make_plan((), recorded, observe(recorded, providers)))
         doomed = _to_delete(session, made, data=delete_data, backups=delete_backups)
         if announce:
             announce(doomed)
@@ -117,8 +121,6 @@ def _hold_agents(session: Session) -> None:
 
 def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
     """So that the backups have all of the data that is deleted; gives warnings."""
-    from pgstead.clusters.backups import calls  # noqa: PLC0415 - start-up time
-
     repositories = list((session.stack.backup or Backup()).of_each_repository())
 
     def archive(repository: str, machine: str) -> str:
@@ -131,19 +133,14 @@ def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
             pass
         return ""
 
-    members = {
-        _name(one): _name(one)
-        for one in (made.pending if session.platform.has_servers else ())
-        if one.action is Action.DELETE and one.recorded and archives(one.recorded)
-    }
-    warnings = (together(partial(archive, name), members).values() for name in repositories)
+    deleted = (one for one in made.pending if one.action is Action.DELETE)
+    members = [one.name for one in deleted if one.recorded and archives(one.recorded)]
+    warnings = (side_by_side(partial(archive, name), members) for name in repositories)
     return tuple(filter(None, (max(each, default="") for each in warnings)))
 
 
 def _repositories(session: Session) -> tuple[str, ...]:
     """The stack's folders in repositories that the user named, now or earlier."""
-    from pgstead.operations.backups.places import all_wanted, remembered  # noqa: PLC0415 - start-up time
-
     named = session.stack.backup is not None and session.stack.backup.repository is not None
     found = []
     with suppress(StateError):  # the machines of a state whose key is lost can be removed, too
@@ -157,7 +154,7 @@ def _repositories(session: Session) -> tuple[str, ...]:
 def _to_delete(session: Session, made: Plan, *, data: bool, backups: bool) -> Deletion:
     """The data and the backups that exist, of those that the user wants deleted."""
     return Deletion(
-        tuple(sorted(_name(one) for one in made.pending if data and _has_own_data(session, one))),
+        tuple(sorted(one.name for one in made.pending if data and _has_own_data(session, one))),
         session.platform.kept() if data else (),
         _local_backups(session) if backups else None,
     )
@@ -170,11 +167,7 @@ def _has_own_data(session: Session, change: Change) -> bool:
         return False
     if GIVEN_DATA in recorded.place:
         return False
-    return change.action is Action.DELETE or bool(session.platform.keeps_data(_name(change)))
-
-
-def _name(change: Change) -> str:
-    return change.address.removeprefix(f"{MACHINE}.")
+    return change.action is Action.DELETE or bool(session.platform.keeps_data(change.name))
 
 
 def _check_backups(session: Session) -> None:
@@ -245,7 +238,7 @@ class _Inside:
         yield from ()
 
 
-def _side_by_side(plan: Plan) -> Plan:
+def _all_at_once(plan: Plan) -> Plan:
     """The plan without one-at-a-time changes: nothing has to keep running."""
     return Plan(tuple(replace(change, exclusive=False) for change in plan.changes))
 
@@ -268,9 +261,6 @@ def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ..
 
 def _free_versions(session: Session) -> None:
     """Without data, the next `up` or restore may take any version of PostgreSQL and Patroni."""
-    from pgstead.modules.parts import postgresql  # noqa: PLC0415 - start-up time
-    from pgstead.modules.patroni_server import release  # noqa: PLC0415
-
     with suppress(StateError):  # the machines of a state whose key is lost can be removed, too
         if session.state.materials():
             materials = session.materials

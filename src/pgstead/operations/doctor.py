@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -52,10 +53,8 @@ def doctor(
 
 def require(stack: Stack) -> None:
     """Raise for what would stop an `up` in the middle, before it touches anything."""
-    from pgstead.spec import LocalPlatform  # noqa: PLC0415 - start-up time
-
     _require_computer(stack)
-    if isinstance(stack.platform, LocalPlatform):
+    if stack.platform.kind == "local":
         from pgstead.platforms.local import doctor as local  # noqa: PLC0415 - the platform's own
 
         local.require(stack.platform.user)
@@ -77,15 +76,11 @@ Look = Callable[[], Sequence[Finding]]
 
 def _of_stack(stack: Stack) -> Look:
     """The check for a stack's platform. Raises `SpecError` for a platform that needs nothing."""
-    if stack.platform.kind == "hosts":
-        return lambda: _hosts(stack)
-    if stack.platform.kind == "libvirt":
-        return lambda: _libvirt(stack)
-    if stack.platform.kind == "openstack":
-        return lambda: _openstack(stack)
-    if stack.platform.kind == "local":
-        return lambda: _local(stack)
-    raise SpecError(f"the platform {stack.platform.kind} needs nothing")
+    checks: dict[str, Callable[[Stack], Sequence[Finding]]]
+    checks = {"hosts": _hosts, "libvirt": _libvirt, "openstack": _openstack, "local": _local}
+    if stack.platform.kind not in checks:
+        raise SpecError(f"the platform {stack.platform.kind} needs nothing")
+    return partial(checks[stack.platform.kind], stack)
 
 
 def _for_remote_machines() -> Sequence[Finding]:
@@ -104,13 +99,12 @@ def _for_remote_machines() -> Sequence[Finding]:
 
 def _local(stack: Stack | None = None) -> Sequence[Finding]:
     from pgstead.platforms.local.doctor import doctor as look  # noqa: PLC0415
-    from pgstead.spec import LocalPlatform  # noqa: PLC0415
 
     if stack is None:
         require_linux("the platform local", hint="`pgstead doctor` checks for the other platforms")
         return look()
     settings = stack.platform
-    assert isinstance(settings, LocalPlatform)  # noqa: S101 - `kind` says so
+    assert settings.kind == "local"  # noqa: S101 - `_of_stack` chose by it
     given = settings.binaries.model_dump(exclude_none=True)
     binaries = {name: str(path) for name, path in given.items()}
     pooler = stack.cluster is not None and stack.cluster.load_balancer.pooler is not None
@@ -121,11 +115,10 @@ def _local(stack: Stack | None = None) -> Sequence[Finding]:
 def _hosts(stack: Stack) -> Sequence[Finding]:
     from pgstead.platforms.hosts.doctor import doctor as look  # noqa: PLC0415
     from pgstead.spec.expansion import ports_per_host  # noqa: PLC0415
-    from pgstead.spec.hosts import HostsPlatform  # noqa: PLC0415
     from pgstead.spec.layout import PARTS  # noqa: PLC0415
 
     settings = stack.platform
-    assert isinstance(settings, HostsPlatform)  # noqa: S101 - `kind` says so
+    assert settings.kind == "hosts"  # noqa: S101 - `_of_stack` chose by it
     hosts = settings.hosts.items()
     ports = {name: ports_per_host(stack.cluster, one.runs or PARTS) for name, one in hosts}
     return look(settings, stack.name, ports)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from pgstead.clusters.etcd.defrag import Holder, free_space, observe
+from pgstead.clusters.etcd.defrag import free_space, observe
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.errors import SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -41,7 +41,9 @@ def defrag(
     """
     with open_session(file, command="etcd defrag") as session:
         session.must_exist()
-        clusters = _clusters(session)
+        clusters = session.groups.etcd.values()
+        if not clusters:
+            raise SpecError(f"the stack {session.stack.name} has no etcd")
         session.holds.hold_agents("etcd defrag")
         return stoppable(
             lambda: tuple(_one(session, cluster, say) for cluster in clusters),
@@ -51,23 +53,12 @@ def defrag(
         )
 
 
-def _clusters(session: Session) -> Sequence[EtcdCluster]:
-    found = tuple(session.groups.etcd.values())
-    if not found:
-        raise SpecError(f"the stack {session.stack.name} has no etcd")
-    return found
-
-
 def _one(session: Session, cluster: EtcdCluster, say: Callable[[str], None]) -> Defragmented:
-    before = _by_machine(observe(cluster))
+    before = {holder.machine: holder for holder in observe(cluster)}
     for step in free_space(cluster, session.materials.server_passwords):
         session.check_held()
         say(step.title)
         step.run()
-    after = _by_machine(observe(cluster))
+    after = {holder.machine: holder for holder in observe(cluster)}
     freed = tuple(Freed(one, before[one].size, after[one].size, after[one].used) for one in before)
     return Defragmented(cluster.name, freed)
-
-
-def _by_machine(holders: Sequence[Holder]) -> Mapping[str, Holder]:
-    return {one.machine: one for one in holders}

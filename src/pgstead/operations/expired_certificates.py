@@ -22,7 +22,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import File, OnChange
 from pgstead.membership import EtcdMember
 from pgstead.operations.session import Session
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.platforms.software import STOPPED, wanted_files
 from pgstead.waiting import latest
 
@@ -36,16 +36,15 @@ _BEGUN = "expired"
 def replace_expired(session: Session, plan: Plan, journal: Journal) -> bool:
     """Do that part of the plan; whether there was any, so that the plan is out of date."""
     changes = {
-        one.address.removeprefix(f"{MACHINE}."): one
+        one.name: one
         for one in plan.pending
         if one.kind == MACHINE and one.action is Action.UPDATE and _takes_certificates(one)
     }
     if not session.platform.has_servers or not changes:
         return False
     valid = _presented(session, changes)
-    found = together(
-        lambda name: _urgent(session, name, changes[name], presents_valid=valid.get(name)),
-        {name: name for name in changes},
+    found = for_each(
+        lambda name: _urgent(session, name, changes[name], presents_valid=valid.get(name)), changes
     )
     chosen = {name: files for name, files in found.items() if files}
     if not chosen:
@@ -54,7 +53,7 @@ def replace_expired(session: Session, plan: Plan, journal: Journal) -> bool:
     def install(names: Collection[str]) -> None:
         for name in names:
             _record(journal, changes[name], dict.fromkeys(chosen[name], _BEGUN))
-        together(update, {name: name for name in names})
+        for_each(update, names)
 
     def update(name: str) -> None:
         resource = changes[name].resource

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from pgstead.agent.common.units import counted
-from pgstead.engine.state.store import State, open_state
+from pgstead.engine.state.store import open_state
 from pgstead.engine.state.url import default_url
 from pgstead.errors import StateError
 
@@ -32,14 +33,8 @@ def _told(file: Path, name: str) -> str:
         state = open_state(default_url(file, name), name, create=False)
     except StateError:
         return ""
-    try:
-        return _running(file, state)
-    finally:
-        state.close()
-
-
-def _running(file: Path, state: State) -> str:
-    home, recorded = state.home(), state.recorded()
+    with closing(state):
+        home, recorded = state.home(), state.recorded()
     machines = [one for one in recorded.values() if one.kind == "machine"]
     if not machines or home is None or home.stack_file != str(file.absolute().resolve()):
         return ""

@@ -33,6 +33,7 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError
 from pgstead.membership import POOLER, LoadBalancer, PatroniMember
+from pgstead.operations.alerts import note_maintenance
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.patroni_release import remember_patroni
@@ -174,20 +175,12 @@ Decide = Callable[[], rolling_restart.Next | membership.Next]
 
 def _decisions(groups: Groups, machines: tuple[str, ...]) -> dict[str, Decide]:
     """For each machine that its cluster may need: whether it may be stopped."""
-    return {
-        **{
-            name: partial(_etcd, cluster, name)
-            for cluster in groups.etcd.values()
-            for name in cluster.members
-            if name in machines
-        },
-        **{
-            name: partial(_patroni, scope, name)
-            for scope in groups.patroni.values()
-            for name in scope.members
-            if name in machines
-        },
-    }
+    decisions: dict[str, Decide] = {}
+    for cluster in groups.etcd.values():
+        decisions |= {n: partial(_etcd, cluster, n) for n in cluster.members if n in machines}
+    for scope in groups.patroni.values():
+        decisions |= {n: partial(_patroni, scope, n) for n in scope.members if n in machines}
+    return decisions
 
 
 def _etcd(cluster: EtcdCluster, name: str) -> membership.Next:
@@ -350,8 +343,6 @@ def _note_end(session: Session, host: str) -> None:
 def _tell_agents(session: Session) -> None:
     """A host in maintenance causes no alert."""
     if session.stack.alerts is not None:
-        from pgstead.operations.alerts import note_maintenance  # noqa: PLC0415 - only for some
-
         note_maintenance(session, list(session.resting))
 
 

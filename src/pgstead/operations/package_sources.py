@@ -55,7 +55,7 @@ def check_packages(session: Session, plan: Plan) -> None:
     for change in plan.pending:
         if change.kind != MACHINE or change.resource is None:
             continue
-        machine = session.machine(change.address.removeprefix(f"{MACHINE}."))
+        machine = session.machine(change.name)
         if change.action is Action.UPDATE:
             todo = actions(machine.software, change.changed)
             names = [*(one.name for one in todo.install), *(one.name for one in todo.setup)]

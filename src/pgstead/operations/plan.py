@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgstead.clusters import health, plan_checks
 from pgstead.clusters.losses import Loss, losses
 from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
@@ -20,13 +21,14 @@ from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.patroni_server.credentials import rejected_certificate
-from pgstead.operations import agents, preflight, tuning
+from pgstead.operations import agents, client_impact, preflight, tuning
+from pgstead.operations.backups.pgbackrest_release import check_pgbackrest
 from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
 from pgstead.operations.session import Session, archives
-from pgstead.operations.sites import discovery, source
+from pgstead.operations.sites import differences, discovery, source
 from pgstead.platforms.base import CountsRequests, HasStackFolder
 from pgstead.platforms.guests import roles
 
@@ -54,8 +56,6 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
 
     Raises `SpecError` for settings that PostgreSQL would not accept.
     """
-    from pgstead.operations import client_impact  # noqa: PLC0415 - start-up time
-
     session.ownership.must_have_state()
     discovery.read_other(session)
     tuning.measure(session)
@@ -70,38 +70,21 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     made = leave_out(client_impact.with_restarts(session, made) if changes_servers else made)
     _check_together(made)
     _check_certificates(session, made)
-    _check_locales(made)
-    _check_slots(made)
+    plan_checks.check_locales(made)
+    plan_checks.check_slots(made)
     _check_rollback(session, made)
-    if (
-        made.pending
-        and not made.refused
-        and session.platform.has_servers
-        and not session.facts.shares_kernel
-    ):
-        from pgstead.operations import package_sources  # noqa: PLC0415 - start-up time
-
-        package_sources.check_packages(session, made)
-    if session.stack.backup and made.pending and not made.refused:
-        from pgstead.operations.backups import pgbackrest_release  # noqa: PLC0415 - start-up time
-
-        pgbackrest_release.check_pgbackrest(session, made)
-    if made.pending and not made.refused and session.platform.has_servers:
-        preflight.check_roles(session, made)
-        preflight.check_extensions(session, made)
-        check_poolers(session, made)
-    check_by_trial(session, made)
+    if session.platform.has_servers and not made.refused:
+        if made.pending:
+            _check_software(session, made)
+        check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)
-    if any(change.action is Action.CREATE and change.kind == MACHINE for change in made.pending):
-        _check_joining(session, made)
+    plan_checks.check_joining(session.live_groups, made)
     if made.pending and concerns_backups(session):
         from pgstead.operations.backups import repository_change  # noqa: PLC0415 - start-up time
 
         made = repository_change.explained(session, made)
     if changes_servers:
-        from pgstead.operations.sites import differences  # noqa: PLC0415 - start-up time
-
         made = differences.explained(session, made)
     made = tuning.explained(session, agents.offered(session, made))
     if changes_servers:
@@ -134,37 +117,29 @@ def _check_certificates(session: Session, plan: Plan) -> None:
                 raise SpecError(problem, hint=_GOOD_AUTHORITY)
 
 
-def _check_locales(plan: Plan) -> None:
-    """Raise `Refused` if a database that is there should get another locale."""
-    if any(key.startswith("locale:") for change in plan.pending for key in change.changed):
-        from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
+def _check_software(session: Session, plan: Plan) -> None:
+    """Ask the machines and servers whether they have, or can get, what the plan needs."""
+    if not session.facts.shares_kernel:
+        from pgstead.operations import package_sources  # noqa: PLC0415 - start-up time
 
-        plan_checks.check_locales(plan)
-
-
-def _check_slots(plan: Plan) -> None:
-    """Raise `Refused` if the plan would harm a replication slot."""
-    if any("slots_in_the_way" in change.changed for change in plan.pending):
-        from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
-
-        plan_checks.check_slots(plan)
+        package_sources.check_packages(session, plan)
+    check_pgbackrest(session, plan)
+    preflight.check_roles(session, plan)
+    preflight.check_extensions(session, plan)
+    check_poolers(session, plan)
 
 
 def _check_rollback(session: Session, plan: Plan) -> None:
     """Raise `Refused` if a rollback would lose the service that watches its slots."""
     key = f"service:{upgrades.SERVICE}"
     losing = [
-        change.address.removeprefix(f"{MACHINE}.")
+        change.name
         for change in plan.pending
         if change.recorded
         and key in change.recorded.values
         and not (change.resource and key in change.resource.attributes)
     ]
-    if (
-        losing
-        and session.platform.has_servers
-        and (seen := fallback.look(session.platform, losing))
-    ):
+    if losing and (seen := fallback.look(session.platform, losing)):
         raise Refused(
             f"PostgreSQL {seen.way.old} is still kept for a rollback, which needs all members and"
             " `upgrade.fallback` in the stack file",
@@ -174,23 +149,12 @@ def _check_rollback(session: Session, plan: Plan) -> None:
 
 def leaders(session: Session) -> frozenset[str]:
     """The addresses of the current leaders' machines, which are changed last."""
-    from pgstead.clusters import health  # noqa: PLC0415 - start-up time
-
-    return health.leaders(session.machines) if session.platform.has_servers else frozenset()
+    return health.leaders(session.live_machines)
 
 
 def _check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> None:
     """Raise `Refused` if data could be lost because a cluster starts from nothing."""
-    from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
-
     plan_checks.check_renewed(session.live_groups, plan, recreate)
-
-
-def _check_joining(session: Session, plan: Plan) -> None:
-    """Raise `Refused` if members should join an etcd that cannot accept any now."""
-    from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
-
-    plan_checks.check_joining(session.live_groups, plan)
 
 
 def footprint(session: Session) -> Footprint | None:
@@ -351,9 +315,9 @@ def fingerprint(session: Session, plan: Plan) -> str:
 
 
 def _as_wanted(change: Change) -> list[Any]:
-    differences = [[each.key, each.before, each.after] for each in change.differences]
+    changed = [[each.key, each.before, each.after] for each in change.differences]
     values = change.resource.values if change.resource else None
-    return [change.address, change.action, values, differences]
+    return [change.address, change.action, values, changed]
 
 
 def _as_found(change: Change) -> list[Any]:

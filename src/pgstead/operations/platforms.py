@@ -7,8 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pgstead import programs
 from pgstead.agent.common.urls import parse_url
 from pgstead.computer import require_linux
+from pgstead.errors import MissingSoftware
 from pgstead.spec.hosts import HostsPlatform as HostsSettings
 from pgstead.spec.loader import placed
 
@@ -92,9 +94,6 @@ def _installed(kind: str) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        from pgstead import programs  # noqa: PLC0415 - start-up time
-        from pgstead.errors import MissingSoftware  # noqa: PLC0415 - as above
-
         raise MissingSoftware(
             f"the platform {kind} needs the Python package {error.name}, which is not installed",
             hint=programs.install_hint(kind),
@@ -108,14 +107,12 @@ def spare(stack: spec.Stack) -> frozenset[str]:
     by ssh.
     """
     from pgstead.platforms.guests.keys import MATERIAL  # noqa: PLC0415 - start-up time
-    from pgstead.spec.libvirt import LibvirtPlatform  # noqa: PLC0415
-    from pgstead.spec.openstack import OpenStackPlatform  # noqa: PLC0415
 
     settings = stack.platform
     closed = (
-        isinstance(settings, HostsSettings)
-        or (isinstance(settings, LibvirtPlatform) and settings.reach != "ssh")
-        or (isinstance(settings, OpenStackPlatform) and settings.delivery != "reach")
+        settings.kind == "hosts"
+        or (settings.kind == "libvirt" and settings.reach != "ssh")
+        or (settings.kind == "openstack" and settings.delivery != "reach")
     )
     return frozenset(("password/recovery", *((f"password/{MATERIAL}",) if closed else ())))
 

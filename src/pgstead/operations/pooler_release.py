@@ -7,10 +7,11 @@ from functools import partial
 from pathlib import Path
 
 from pgstead import agent
-from pgstead.engine.plan import MACHINE, Action, Plan
+from pgstead.engine.plan import Plan
 from pgstead.errors import MissingSoftware, PlatformError
 from pgstead.machine import Machine, Package, binary
 from pgstead.modules.pooler.pgbouncer import FIXED, FROM_POSTGRESQL, SERVICE
+from pgstead.operations.preflight import changing_machines
 from pgstead.operations.session import Session
 from pgstead.parallel import together
 from pgstead.platforms.guests import packages
@@ -27,12 +28,9 @@ def check_poolers(session: Session, plan: Plan) -> None:
 
     Virtual machines can tell once they exist.
     """
-    actions = {change.address: change.action for change in plan.pending}
-    new = (Action.CREATE,) if session.platform.kind in ("local", "hosts") else ()
     asked = {
         one.name: one
-        for one in session.machines
-        if actions.get(f"{MACHINE}.{one.name}") in (Action.UPDATE, *new)
+        for one in changing_machines(session, plan)
         if any(service.name == SERVICE for service in one.software.services)
     }
     found = together(partial(_unfit, session), asked)
@@ -72,8 +70,7 @@ def _unfit(session: Session, machine: Machine) -> str:
     except PlatformError as error:
         problem = error.message
     if problem is not None:
-        warning = f"{machine.name}: could not check its PgBouncer: {problem}"
-        session.warn(warning)
+        session.warn(f"{machine.name}: could not check its PgBouncer: {problem}")
         return ""
     match done.stdout.split():
         case ["installed", release]:

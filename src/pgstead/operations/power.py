@@ -38,8 +38,9 @@ def stop(
             return ()
         session.holds.hold_agents("stop")
         groups = session.groups_with_reach
+        live = {each.name for each in session.live_machines if each.name in names}
         for scope in groups.patroni.values():
-            if session.platform.has_servers and scope.members.keys() & names:
+            if scope.members.keys() & live:
                 with suppress(ClientError, NotReady):  # at its start, Patroni drops unknown slots
                     for step in slots.keep(scope):
                         step.run()

@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
 from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.postgres.trial import Complaint, Settings, programs, try_out
 from pgstead.computer import is_linux
 from pgstead.engine.plan import EXTENSIONS, MACHINE, PACKAGE, SETUP, Action, Change, Plan
 from pgstead.errors import ClientError, MissingSoftware, PlatformError, SpecError
+from pgstead.machine import Machine
 from pgstead.membership import PostgresAccess
 from pgstead.modules.parts.extensions import KNOWN, package_of
 from pgstead.modules.server_settings import ServerSettings, Written, problems
@@ -31,7 +33,6 @@ from pgstead.spec.parameters.known import RESTART_PARAMETERS, every_parameter
 from pgstead.spec.source import TreePath
 
 if TYPE_CHECKING:
-    from pgstead.clusters.postgres.trial import Complaint, Settings
     from pgstead.reach.base import Reach
 
 
@@ -70,18 +71,13 @@ def check_by_trial(session: Session, plan: Plan) -> None:
     Tries them on every existing machine; on the local platform once for all, even before the first
     `up`. If that is not possible, the session has a warning.
     """
-    if not session.platform.has_servers or plan.refused:
-        return
     changes = {change.address: change for change in plan.changes}
     trials: dict[str, _Trial] = {}
     for server in session.blueprint.servers:
         trial = _trial(session, server, changes)
         if trial is not None and trial.key not in session.tried:
             trials.setdefault(trial.key, trial)
-    if not trials:
-        return
-    found = together(partial(_asked, session), trials)
-    _refuse(session, (one for each in found.values() for one in each))
+    _try_all(session, trials)
 
 
 def check_start(session: Session, folders: Mapping[str, str]) -> None:
@@ -97,6 +93,10 @@ def check_start(session: Session, folders: Mapping[str, str]) -> None:
             key = f"{'' if session.platform.kind == 'local' else server.machine}\n{folder}"
             way = partial(session.platform.reach, server.machine)
             trials.setdefault(key, _Trial(key, server, way, folder, settings))
+    _try_all(session, trials)
+
+
+def _try_all(session: Session, trials: Mapping[str, _Trial]) -> None:
     found = together(partial(_asked, session), trials)
     _refuse(session, (one for each in found.values() for one in each))
 
@@ -116,8 +116,6 @@ class _Trial:
 
 
 def _trial(session: Session, server: ServerSettings, changes: dict[str, Change]) -> _Trial | None:
-    from pgstead.clusters.postgres.trial import programs  # noqa: PLC0415 - seldom
-
     machine = changes.get(f"{MACHINE}.{server.machine}")
     server = _without_coming(server, machine)
     settings = _settings(server, _changed(server, changes.get(server.owner), machine))
@@ -198,8 +196,6 @@ def _parameters(change: Change) -> set[str]:
 
 def _settings(server: ServerSettings, changed: frozenset[str]) -> Settings | None:
     """What to try; None if the table of parameters has already checked everything."""
-    from pgstead.clusters.postgres.trial import Settings  # noqa: PLC0415 - seldom
-
     asked = {name for name in changed if name not in NUMBERS or name in RESTART_PARAMETERS}
     if not asked:
         return None
@@ -229,8 +225,6 @@ def _tried(line: object) -> str:
 
 
 def _asked(session: Session, trial: _Trial) -> list[tuple[TreePath, str]]:
-    from pgstead.clusters.postgres.trial import try_out  # noqa: PLC0415 - seldom
-
     try:
         found = try_out(trial.way(), trial.folder, trial.settings)
     except PlatformError as error:
@@ -274,6 +268,13 @@ def _refuse(session: Session, found: Iterable[tuple[TreePath, str]]) -> None:
     marked = {source.line(path, words): source.mark(path).line for path, words in found}
     if marked:
         raise SpecError("\n".join(sorted(marked, key=marked.__getitem__)), hint=HINT)
+
+
+def changing_machines(session: Session, plan: Plan) -> list[Machine]:
+    """Those that the plan changes, and that can be asked before: no new virtual machine can."""
+    new = (Action.CREATE,) if session.platform.kind in ("local", "hosts") else ()
+    changing = {change.address for change in plan.pending if change.action in (Action.UPDATE, *new)}
+    return [machine for machine in session.machines if f"{MACHINE}.{machine.name}" in changing]
 
 
 def check_roles(session: Session, plan: Plan) -> None:
@@ -368,8 +369,7 @@ def _lacking(session: Session, server: ServerSettings) -> list[str]:
             for name, words in _not_to_be_had(session, server)
         ]
     except PlatformError as error:
-        words = f"{server.machine}: could not check its extensions: {error.message}"
-        session.warn(words)
+        session.warn(f"{server.machine}: could not check its extensions: {error.message}")
         return []
 
 

@@ -38,7 +38,7 @@ TOLD = "If everything here is lost, the backups and one passphrase bring it back
 
 def store(session: Session) -> tuple[str, ...]:
     """Store the state in each repository; gives what the user should know, in sentences."""
-    if session.stack.backup is None or not session.platform.has_servers:
+    if session.stack.backup is None:
         return ()
     # Without a PostgreSQL there is no machine to store it; or its data is still to come.
     chosen = servers(session)

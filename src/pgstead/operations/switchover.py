@@ -9,7 +9,7 @@ from pathlib import Path
 from pgstead.agent.postgres.collations import COLLATIONS_TAG, DIFFERENT, collations_rank
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import ClusterMember, ClusterView
-from pgstead.clusters.groups import PatroniScope, api, group
+from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni.handover import hand_over
 from pgstead.clusters.patroni.rolling_restart import NEEDS_REINDEX
@@ -40,9 +40,7 @@ def switchover(
         members = patroni_members(session)
         view = view_of(members)
         leader = view.leader
-        scopes = group(
-            session.machines, session.materials.server_passwords, session.platform
-        ).patroni
+        scopes = session.groups_with_reach.patroni
         scope = scopes.get(view.scope) or scopes[members[0].scope]
         if leader is None or awaits_promotion(scope, leader.name):
             raise NotReady("there is no leader to replace", hint="see `pgstead status`")

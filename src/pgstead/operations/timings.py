@@ -158,8 +158,9 @@ def _origin(stack: Stack, path: TreePath, setting: Timing | None) -> str:
     if setting is None or stack.cluster is None:
         return DEFAULT
     target = stack.cluster.timings.target
-    of_target = _from_target(target, setting) if target else False
-    return f"target {target}" if of_target else DEFAULT
+    if target and _written(TARGETS.get(target, calmest(LEAST_TTL)), setting.path) is not None:
+        return f"target {target}"
+    return DEFAULT
 
 
 def _written(tree: Tree, path: Sequence[str | int]) -> TreePath | None:
@@ -177,12 +178,3 @@ def _written(tree: Tree, path: Sequence[str | int]) -> TreePath | None:
         tree = tree[step]
         found.append(step)
     return tuple(found)
-
-
-def _from_target(target: str, setting: Timing) -> bool:
-    tree: Tree = TARGETS.get(target) if target in TARGETS else calmest(LEAST_TTL)
-    for key in setting.path:
-        if not isinstance(tree, Mapping) or key not in tree:
-            return False
-        tree = tree[key]
-    return True

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 from functools import partial
 
 from pgstead.engine.plan import Action, Plan
@@ -68,8 +67,7 @@ def _changed_shares(session: Session) -> dict[str, dict[str, Share]]:
             changed[one.owner] = now
         for name in one.machines:
             if name not in now and isinstance(why := asked.get(name), str):
-                words = f"PostgreSQL's settings are not sized to {name}: {why}"
-                session.warn(words)
+                session.warn(f"PostgreSQL's settings are not sized to {name}: {why}")
     return changed
 
 
@@ -110,17 +108,15 @@ def _check_allowance(session: Session, tuned: Tuned, found: Mapping[str, Capacit
 def explained(session: Session, plan: Plan) -> Plan:
     """The plan, which says why sized settings change."""
     told = {one.owner: one for one in tunings(session) if one.share is not None}
-    changes = []
+    reasons = {}
     for change in plan.changes:
         tuned = told.get(change.address) if change.action is Action.UPDATE else None
         names = {one.name for one in tuned.settings if one.given is None} if tuned else set()
         changed = {re.split("[.:]", one.key)[-1] for one in change.differences if not one.drift}
         if tuned and names & changed:
             reason = f"settings are sized to {tuned.share}; `pgstead plan --settings` says why"
-            changes.append(replace(change, reasons=(*change.reasons, reason)))
-        else:
-            changes.append(change)
-    return replace(plan, changes=tuple(changes))
+            reasons[change.address] = [reason]
+    return plan.with_reasons(reasons)
 
 
 def offers(session: Session) -> Iterator[str]:

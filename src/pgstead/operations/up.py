@@ -24,6 +24,7 @@ from pgstead.modules.sites import pairing_of
 from pgstead.operations import agents
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
+from pgstead.operations.backups.restore_outcome import review
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.connect.endpoints import for_first_write, reachable, refresh_files
 from pgstead.operations.doctor import require
@@ -37,6 +38,7 @@ from pgstead.operations.state import applied_files
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import about_sharing, store
 from pgstead.operations.tuning import after_resizing
+from pgstead.platforms.base import ReservesAddresses
 from pgstead.waiting import wait
 
 ROUNDS = 3
@@ -104,8 +106,6 @@ def up(
             done, changed=(*done.changed, *at_other_site), left_to_do=(*done.left_to_do, *untold)
         )
         if session.journal.spared:
-            from pgstead.operations.backups.restore_outcome import review  # noqa: PLC0415 - seldom
-
             review(session)
         told = _about_backups(session, made, asking) if has_backups else ()
         told = (*told, *about_sharing(session), *after_resizing(session, made))
@@ -115,7 +115,7 @@ def up(
 def apply_plan(session: Session, made: Plan, asking: Asking) -> None:
     """Carry out a plan that the user has accepted as a part of another stack's."""
     _carried_out(session, made, asking, time.monotonic())
-    if session.stack.backup is not None:
+    if planning.concerns_backups(session):
         asking.warn(store(session))
 
 
@@ -135,8 +135,6 @@ def _claim_addresses(session: Session) -> bool:
     True if one differs from the plan, so that the plan must be made again. Raises `Refused` if the
     stack file asks for a different one.
     """
-    from pgstead.platforms.base import ReservesAddresses  # noqa: PLC0415 - start-up time
-
     platform, recorded = session.platform, session.state.recorded()
     if not isinstance(platform, ReservesAddresses):
         return False
@@ -198,7 +196,8 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
         written = first.wait() if first else None
         agents.await_reports(session, made)
     aside = tuple(place for place in session.platform.kept() if place not in before)
-    return _result(session, made, changed, first_write=written, ready=ready, put_aside=aside)
+    done = _result(session, made, changed)
+    return replace(done, first_write_seconds=written, ready_seconds=ready, put_aside=aside)
 
 
 def _with_internal_authority(
@@ -368,29 +367,18 @@ def _first_write(session: Session, made: Plan, began: float) -> FirstWrite | Non
     return FirstWrite(found, began) if found else None
 
 
-def _result(
-    session: Session,
-    made: Plan,
-    changed: tuple[str, ...],
-    *,
-    first_write: float | None = None,
-    ready: float | None = None,
-    put_aside: tuple[Path, ...] = (),
-) -> Up:
+def _result(session: Session, made: Plan, changed: tuple[str, ...]) -> Up:
     found = {target.value: each for target, each in reachable(session).items()}
     return Up(
         session.stack.name,
         session.file,
         changed,
         made.summary,
-        first_write_seconds=first_write,
-        ready_seconds=ready,
         connections={name: each.uri() for name, each in found.items()},
         connections_with_timeouts={
             name: connection_string(each, Driver.LIBPQ, with_password=False)
             for name, each in found.items()
         },
-        put_aside=put_aside,
         left_out={change.address: "; ".join(change.reasons) for change in made.left_out},
         left_to_do=session.materials.left_to_do(),
     )

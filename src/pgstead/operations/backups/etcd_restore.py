@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -37,7 +37,7 @@ from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.reach.base import real_path
 from pgstead.waiting import wait, waiting_for
@@ -276,11 +276,6 @@ def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterat
     yield Step("note that it is done", session.journal.restoring_etcd.clear)
 
 
-def _on(machines: Collection[str], work: Callable[[str], object]) -> None:
-    """On all of them at once: etcd does not serve before most of its members are there."""
-    together(work, {one: one for one in machines})
-
-
 def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
     """Lay the new data beside the old; etcd's tool checks the snapshot's checksum."""
     members = cluster.members.values()
@@ -305,7 +300,7 @@ def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None
                 for listed in in_each_repository(session, cluster)
                 if planned.snapshot in {snapshot.label for snapshot in listed.taken}
             )
-            _on(cluster.members, partial(work, next(holders, "")))
+            for_each(partial(work, next(holders, "")), cluster.members)
     except (NotReady, PlatformError) as error:
         _back(session, cluster, planned)
         raise NotReady(
@@ -317,7 +312,7 @@ def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None
 
 def _back(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
     words = ("back", planned.stamp, f"{KEPT}{planned.stamp}")
-    _on(cluster.members, lambda machine: call(session, machine, *words, seconds=LONGEST))
+    for_each(lambda machine: call(session, machine, *words, seconds=LONGEST), cluster.members)
     session.journal.restoring_etcd.clear()
 
 
@@ -326,7 +321,7 @@ def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
     words = ("swap", planned.stamp, f"{KEPT}{planned.stamp}")
     try:
         _stop_all(session, cluster)
-        _on(cluster.members, lambda machine: call(session, machine, *words))
+        for_each(lambda machine: call(session, machine, *words), cluster.members)
         _start_all(session, cluster)
     except (NotReady, PlatformError) as error:
         _stop_all(session, cluster)
@@ -351,12 +346,14 @@ def _stop_all(session: Session, cluster: EtcdCluster) -> None:
     leader = ""
     with suppress(ClientError):
         leader = next((name for name, role in roles(cluster).items() if role == "leader"), "")
-    _on(set(cluster.members) - {leader}, stop)
-    _on({leader} - {""}, stop)
+    for_each(stop, cluster.members.keys() - {leader})
+    if leader:
+        stop(leader)
 
 
 def _start_all(session: Session, cluster: EtcdCluster) -> None:
-    _on(cluster.members, lambda machine: start_servers(session, machine, *_services(session)))
+    """All at once: etcd does not serve before most of its members are there."""
+    for_each(lambda machine: start_servers(session, machine, *_services(session)), cluster.members)
     client = cluster.client()
     places = [(member.address, member.client_port) for member in cluster.members.values()]
     wait(

@@ -10,13 +10,14 @@ from cryptography import x509
 
 from pgstead import agent
 from pgstead.clusters.backups.full_wal import has_backups
-from pgstead.engine.plan import MACHINE, Action, Plan
+from pgstead.engine.plan import Plan
 from pgstead.errors import MissingSoftware, PlatformError
 from pgstead.machine import Machine, binary, path
 from pgstead.membership import EtcdMember
 from pgstead.modules.backups import versions
 from pgstead.modules.backups.pgbackrest import FROM_POSTGRESQL
 from pgstead.modules.backups.versions import Need
+from pgstead.operations.preflight import changing_machines
 from pgstead.operations.session import Session
 from pgstead.parallel import together
 from pgstead.spec.backup import S3
@@ -30,14 +31,7 @@ def check_pgbackrest(session: Session, plan: Plan) -> None:
 
     A virtual machine that does not exist yet checks that itself, when it is set up.
     """
-    actions = {change.address: change.action for change in plan.pending}
-    new = (Action.CREATE,) if session.platform.kind in ("local", "hosts") else ()
-    changing = (
-        one
-        for one in session.machines
-        if actions.get(f"{MACHINE}.{one.name}") in (Action.UPDATE, *new)
-    )
-    if lines := too_old(session, changing):
+    if lines := too_old(session, changing_machines(session, plan)):
         raise MissingSoftware("\n".join(lines), hint=f"Nothing was changed. {advice(session)}")
 
 
@@ -49,7 +43,7 @@ def advice(session: Session) -> str:
 def too_old(session: Session, machines: Iterable[Machine]) -> list[str]:
     """Why those machines could take no backups; machines with the same reason share a sentence."""
     settings = session.stack.backup
-    if settings is None or not session.platform.has_servers:
+    if settings is None:
         return []
     buckets = (each.s3 for each in settings.of_each_repository().values())
     at_addresses = [s3 for s3 in buckets if s3 and s3.is_at_an_address]
@@ -83,8 +77,7 @@ def _release(session: Session, machine: Machine) -> str | None:
     try:
         said = session.platform.reach(machine.name).run(words, timeout=SECONDS).stdout
     except PlatformError as error:
-        warning = f"{machine.name}: could not check its pgBackRest: {error.message}"
-        session.warn(warning)
+        session.warn(f"{machine.name}: could not check its pgBackRest: {error.message}")
         return None
     kind, _, value = said.strip().partition(" ")
     return versions.OF_RELEASE.get(value) if kind == "system" else value or None

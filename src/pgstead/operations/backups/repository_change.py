@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from itertools import product
@@ -26,7 +26,7 @@ from pgstead.modules.backups.pgbackrest import ACCESS_FILES, CONFIGURATION, NOTE
 from pgstead.operations.backups import places
 from pgstead.operations.backups.places import Place
 from pgstead.operations.session import Session, archives
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.spec.backup import repository_key
 from pgstead.waiting import waiting_for
 
@@ -46,8 +46,7 @@ def explained(session: Session, plan: Plan) -> Plan:
                 f"the backups in {old.address} are encrypted with another passwords.backup",
                 hint="give it its former value, or name another repository for the new one",
             ).about("passwords.backup")
-    told = replace(first, reasons=(*first.reasons, *_sentences(session, before, after)))
-    return replace(plan, changes=tuple(told if one is first else one for one in plan.changes))
+    return plan.with_reasons({first.address: tuple(_sentences(session, before, after))})
 
 
 def _sentences(session: Session, before: Sequence[Place], after: Sequence[Place]) -> Iterator[str]:
@@ -232,18 +231,15 @@ def _try_out(
             pass
         return None
 
-    def each(work: Callable[[str], list[str] | None], some: Sequence[str]) -> list[str]:
-        answers = together(work, {one: one for one in some})
-        return [one for one in some if answers[one] is not None]
-
     files = {one: f"probe-{token}-{one}" for one in machines}
     folders = [place.folder for place in places.all_wanted(session).values() if not place.access]
     others = folders if len(folders) > 1 else []  # a link or a second mount may join them
     with ExitStack() as lending, waiting_for("the members to try the repository", 300):
-        wrote = each(lambda one: probe(one, write=files[one], others=others), machines)
+        answers = for_each(lambda one: probe(one, write=files[one], others=others), machines)
+        wrote = [one for one in machines if answers[one] is not None]
         missing = probe(wrote[0], collect=[files[one] for one in wrote]) if wrote else []
         apart = [one for one in wrote if missing is None or files[one] in missing]
-        each(lambda one: probe(one, collect=[files[one]]), apart)
+        for_each(lambda one: probe(one, collect=[files[one]]), apart)
     for one in apart if missing else ():
         problems[one] = f"{_UNSHARED}: {wrote[0]} does not see the file that {one} wrote there"
     return problems, tuple(one for one in wrote if one not in apart)

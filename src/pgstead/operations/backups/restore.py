@@ -57,7 +57,7 @@ from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.sites.refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for
 
@@ -140,10 +140,10 @@ def restore(
             refuse_following(session, "its data cannot be restored in place")
             refuse_followed(session, "a restore", "--preview and --as leave both sites as they are")
             planned = make_plan(session, wanted, planned)
-            _check_etcd(session, only_target(session, planned.target))
+            target = only_target(session, planned.target)
+            _check_etcd(session, target)
             if planned.system is None:  # else the machine first needs access to the backups
-                reads = own_settings(session, planned.source)
-                _check_room(session, only_target(session, planned.target), planned, reads)
+                _check_room(session, target, planned, own_settings(session, planned.source))
             if not accept(planned):
                 return None
         return carry_out(session, planned, say=say, tell=tell, began=began)
@@ -271,12 +271,12 @@ def _check_room(
             session, planned.machine, "room", what=what, server=reads, **request_of(planned)
         )
         needs = {"sizes": room["sizes"], "homes": room["homes"]}
-        others = {name: name for name in target.machines if name != planned.machine}
-        together(
+        others = [name for name in target.machines if name != planned.machine]
+        for_each(
             lambda name: calls.follow(session, name, "standby-room", what=what, **needs), others
         )
     except calls.Failed as error:
-        hint = error.hint or "nothing was stopped; `pgstead backups` shows what can be restored"
+        hint = "nothing was stopped; `pgstead backups` shows what can be restored"
         if error.kind == "no room":
             hint = "free disk space"
             hint += ", or give --overwrite, which deletes the current data" if planned.keep else ""
@@ -297,7 +297,7 @@ def _stop(run: _Run) -> None:
     def stop(machine: str) -> None:
         stop_servers(session, machine, target.service)
 
-    together(stop, {name: name for name in target.machines if name != last})
+    for_each(stop, [name for name in target.machines if name != last])
     stop(last)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import copyfileobj
@@ -101,11 +101,8 @@ def _check_name(session: Session, name: str) -> None:
             f"{name!r} cannot be the name of a stack", hint="use lower-case letters, digits and -"
         ) from None
     url = url_of(session.stack.state.url, session.file, name)
-    state = open_state(url, name, create=False)
-    try:
+    with closing(open_state(url, name, create=False)) as state:
         taken = name == session.stack.name or state.recorded() or state.materials()
-    finally:
-        state.close()
     if taken:
         raise SpecError(f"there is a stack called {name} already", hint="choose another name")
 
@@ -344,15 +341,9 @@ def _newest_state(found: Sequence[Found], chosen: Found) -> Mapping[str, Any]:
 
 
 def _check_machines_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:
-    state = draft(stack.name, stack_id)
-    try:
-        platform = Session(file, stack, state, keys=passing_key(stack_id)).platform
-        remaining = sorted(
-            {seen.machine for seen in platform.found() if seen.stack_id in ("", stack_id)}
-        )
-    finally:
-        state.close()
-    if remaining:
+    with closing(draft(stack.name, stack_id)) as state:
+        found = Session(file, stack, state, keys=passing_key(stack_id)).platform.found()
+    if remaining := sorted({seen.machine for seen in found if seen.stack_id in ("", stack_id)}):
         raise Refused(
             f"machines of {stack.name} are still there: {', '.join(remaining)}",
             hint="`pgstead adopt` takes them over, with their data",

@@ -18,7 +18,7 @@ from pgstead.machine import File, path
 from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES, configuration_of
 from pgstead.operations.backups import places
 from pgstead.operations.session import Session
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.reach.base import as_user
 
 SOURCE = "source"
@@ -104,7 +104,7 @@ def candidates(
             return ()
 
     names = repositories_read(session, replace(source, continues=True))
-    taken = together(taken_in, {name: name for name in names})
+    taken = for_each(taken_in, names)
     has_backup = any(backup.end <= moment for backups in taken.values() for backup in backups)
     if not has_backup and (former := _former_with_backup(session, machine, target, source, moment)):
         return [former], errors

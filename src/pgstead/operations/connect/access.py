@@ -9,7 +9,7 @@ from pathlib import Path
 from pgstead import deadline
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.postgres import hba
-from pgstead.clusters.postgres.provider import connected, find_primary, targets
+from pgstead.clusters.postgres.provider import Target, connected, find_primary, targets
 from pgstead.connection import Connection
 from pgstead.errors import ClientError, NotReady, SpecError
 from pgstead.operations.session import Session, open_session
@@ -90,13 +90,10 @@ def refusals(session: Session, connection: Connection, client: str | None) -> tu
 
     `client` is the application's address; by default this computer's, as each server sees it.
     """
-    if not session.platform.has_servers:
-        return ()
     previous = session.materials.server_passwords
-    (target,) = targets(session.groups).values()
     hosts = {host for host, _ in connection.endpoint.hosts}
 
-    def ask(machine: str) -> Decision | str:
+    def ask(target: Target, machine: str) -> Decision | str:
         try:
             with connected(target, machine, previous) as server:
                 address = client or server.rows(_OWN_ADDRESS)[0][0]
@@ -105,7 +102,8 @@ def refusals(session: Session, connection: Connection, client: str | None) -> tu
             return error.message
 
     asked = {
-        machine: partial(ask, machine)
+        machine: partial(ask, target, machine)
+        for target in targets(session.live_groups).values()
         for machine, (address, _, _) in target.servers.items()
         if (session.facts.dns_name(address) or address) in hosts
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.common.units import format_size, some
@@ -43,13 +44,16 @@ _INTERRUPTED = {
 }
 
 
+_problem = partial(Finding, check="import")
+
+
 def progress(session: Session) -> tuple[str, ...]:
     """Sentences; those that need the user are a `Finding`."""
     record = Record.read(session)
     if record is None:
         return ()
     if record.stage not in (Stage.COPYING, Stage.MOVED):
-        interrupted = Finding(f"import: {_INTERRUPTED[record.stage]}", "import")
+        interrupted = _problem(f"import: {_INTERRUPTED[record.stage]}")
         return (interrupted if session.is_idle else "import: the sides are being changed",)
     try:
         ends = Ends(session, None, Patience(ANSWER_SECONDS, work=True))
@@ -62,7 +66,7 @@ def progress(session: Session) -> tuple[str, ...]:
             lines = [line for one in record.databases for line in _of(ends, source, one)]
         return (*lines, *_passwords(ends, record))
     except PgsteadError as error:
-        return (Finding(f"import: {error.message}", "import"),)
+        return (_problem(f"import: {error.message}"),)
 
 
 def _after_cut_over(ends: Ends, record: Record) -> list[str]:
@@ -127,35 +131,30 @@ def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
     keeps = f"; the source keeps {format_size(slot.kept)} of WAL for it" if slot else ""
     if not one.copied and ends.session.is_idle:
         ways = "`pgstead import` continues it, and `pgstead import --back` undoes it"
-        yield Finding(f"{title} was interrupted{keeps}: {ways}", "import")
+        yield _problem(f"{title} was interrupted{keeps}: {ways}")
     elif not one.copied:
         yield f"{title}: copying{_share(ends, source, one)}"
     elif new := _new_tables(ends, one):
-        yield Finding(
+        yield _problem(
             f"{title} lacks the source's new tables {some(new)}{keeps}: `pgstead import` copies it"
-            " again",
-            "import",
+            " again"
         )
     elif not one.follows:
         yield f"{title}: copied; `pgstead import --cut-over` copies what has changed since"
     elif slot is None or slot.lost:
-        yield Finding(f"{title} has lost its slot: `pgstead import` copies it again", "import")
+        yield _problem(f"{title} has lost its slot: `pgstead import` copies it again")
     elif not _has_leader(ends):
-        yield Finding(
+        yield _problem(
             f"{title} waits for the stack to have a leader{keeps}; `pgstead import --back` frees"
-            " the source",
-            "import",
+            " the source"
         )
     elif ends.session.is_idle and not _is_read(source, one):
-        yield Finding(
+        yield _problem(
             f"{title} has stalled{keeps}: `pgstead import` repairs it or says why not, and"
-            " `pgstead import --back` frees the source",
-            "import",
+            " `pgstead import --back` frees the source"
         )
     elif slot.behind > FAR_BEHIND:
-        yield Finding(
-            f"{title} is {format_size(slot.behind)} behind{keeps}: watch its disk", "import"
-        )
+        yield _problem(f"{title} is {format_size(slot.behind)} behind{keeps}: watch its disk")
     else:
         yield f"{title}: following, {format_size(slot.behind)} behind{keeps}"
 

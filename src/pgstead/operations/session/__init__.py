@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Literal
 
 from pgstead import deadline, redaction, spec
 from pgstead.clients.etcd import EtcdClient
+from pgstead.clusters.groups import Groups, group
 from pgstead.clusters.postgres import spared
 from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.secrets.materials import RECOVERY, StoredMaterials
@@ -54,7 +55,6 @@ from pgstead.sentinel import service
 from pgstead.waiting import under_way
 
 if TYPE_CHECKING:
-    from pgstead.clusters.groups import Groups
     from pgstead.engine.addresses import Allocate
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
     from pgstead.engine.secrets.keys import KeyPlace
@@ -265,19 +265,24 @@ class Session:
         raise SpecError(f"the stack has no machine {name}", hint=f"it has {names}")
 
     @property
+    def live_machines(self) -> tuple[Machine, ...]:
+        """The machines that can be asked something: none on a platform without servers."""
+        return self.machines if self.platform.has_servers else ()
+
+    @property
     def groups(self) -> Groups:
         """The clusters that the machines form. Logins fall back to earlier passwords."""
-        return _group(self.machines, self.materials)
+        return group(self.machines, self.materials.server_passwords)
 
     @property
     def groups_with_reach(self) -> Groups:
         """As `groups`, for work that also runs commands on the machines."""
-        return _group(self.machines, self.materials, self.platform)
+        return group(self.machines, self.materials.server_passwords, self.platform)
 
     @property
     def live_groups(self) -> Groups:
         """As `groups`, for questions to the servers: empty on a platform that has none."""
-        return _group(self.machines if self.platform.has_servers else (), self.materials)
+        return group(self.live_machines, self.materials.server_passwords)
 
     @property
     def local_platform(self) -> LocalPlatform:
@@ -439,14 +444,6 @@ class Session:
             found[address] = Unknown(f"host {resting[address]} is in maintenance", down=True)
         away = [name for name, one in found.items() if isinstance(one, Unknown) and one.down]
         return _without_servers(found, away) if away else found
-
-
-def _group(
-    machines: Iterable[Machine], materials: StoredMaterials, platform: Platform | None = None
-) -> Groups:
-    from pgstead.clusters.groups import group  # noqa: PLC0415 - start-up time
-
-    return group(machines, materials.server_passwords, platform)
 
 
 def _unless_late(ask: Callable[[], str | None]) -> str | None:

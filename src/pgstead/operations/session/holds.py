@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead.agent.daemon.keys import ALERTS_TASK, HOLD_KEY
+from pgstead.clusters.groups import those_made
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
@@ -51,7 +52,6 @@ class Holds:
     def agents(self, command: str) -> Iterator[None]:
         """Keep the stack's agents from failing over or repairing while the context lasts."""
         from pgstead.clusters import agents, holds  # noqa: PLC0415 - start-up time
-        from pgstead.clusters.groups import those_made  # noqa: PLC0415
 
         kind, recorded = self._session.stack.platform.kind, self._session.state.recorded()
         holder = f"`pgstead {command}` (process {os.getpid()})"

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pgstead.certificates import CertificateRequest
+from pgstead.membership import TlsClient
+from pgstead.parallel import for_each
 from pgstead.waiting import waiting_for
 
 if TYPE_CHECKING:
     from pgstead.clusters.groups import EtcdCluster
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
     from pgstead.engine.secrets.materials import StoredMaterials
-    from pgstead.membership import TlsClient
     from pgstead.operations.session import Session
 
 
@@ -62,9 +63,6 @@ def real_providers(session: Session) -> Mapping[str, Provider]:
 
 def _root_certificate(materials: StoredMaterials, cluster: EtcdCluster) -> TlsClient:
     """A client certificate for etcd's root user, valid for an hour."""
-    from pgstead.certificates import CertificateRequest  # noqa: PLC0415 - hardly ever
-    from pgstead.membership import TlsClient  # noqa: PLC0415 - as above
-
     trusted = cluster.client().tls.ca
     request = CertificateRequest(
         f"root of {cluster.name}",
@@ -83,15 +81,10 @@ def observe(
     targets: Mapping[str, Resource | Recorded], providers: Mapping[str, Provider]
 ) -> Mapping[str, Observed]:
     """Check these resources; the providers of the different kinds work in parallel."""
-    kinds = {target.kind for target in targets.values()}
-    of_kind = {
-        kind: {address: target for address, target in targets.items() if target.kind == kind}
-        for kind in kinds
-    }
-    what = "all machines and servers to answer"
-    with (
-        waiting_for(what, math.inf),
-        ThreadPoolExecutor(max(1, len(kinds)), thread_name_prefix="observe") as pool,
-    ):
-        answers = pool.map(lambda kind: providers[kind].observe(of_kind[kind]), kinds)
-    return {address: one for answer in answers for address, one in answer.items()}
+
+    def of_kind(kind: str) -> Mapping[str, Observed]:
+        return providers[kind].observe({key: t for key, t in targets.items() if t.kind == kind})
+
+    with waiting_for("all machines and servers to answer", math.inf):
+        answers = for_each(of_kind, {target.kind for target in targets.values()})
+    return {address: one for answer in answers.values() for address, one in answer.items()}

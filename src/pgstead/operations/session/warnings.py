@@ -19,7 +19,6 @@ def stack_warnings(session: Session) -> Iterator[str]:
     from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
 
     has_placeholders = session.stand_ins and session.stand_ins.reason
-    has_real_addresses = session.platform.has_servers and not has_placeholders
     for damage in session.brought_back:
         yield f"repaired what a killed drill had left broken: {damage}"
     if session.held is None:
@@ -34,8 +33,8 @@ def stack_warnings(session: Session) -> Iterator[str]:
     yield from session.blueprint.warnings
     yield from left_behind(session.blueprint.machines, session.state.recorded())
     yield from session.materials.warnings()
-    if has_real_addresses:
-        yield from balancer.warnings(session.blueprint.machines)
+    if not has_placeholders:
+        yield from balancer.warnings(session.live_machines)
     yield from session.ownership.lost_state_warnings
 
 

@@ -194,13 +194,7 @@ def explained(session: Session, plan: Plan) -> Plan:
     ]
     if going:
         _warn_of_return(session, going)
-    return replace(
-        plan,
-        changes=tuple(
-            replace(one, reasons=(*one.reasons, *_coming_back(one))) if one in changes else one
-            for one in plan.changes
-        ),
-    )
+    return plan.with_reasons({change.address: tuple(_coming_back(change)) for change in changes})
 
 
 def _coming_back(change: Change) -> Iterator[str]:

@@ -103,6 +103,11 @@ def scope_of(session: Session) -> PatroniScope:
     return session.groups_with_reach.patroni[session.stack.name]
 
 
+def live_scope(session: Session) -> PatroniScope | None:
+    """As `scope_of`, for questions to its servers: None on a platform that has none."""
+    return session.live_groups.patroni.get(session.stack.name)
+
+
 def is_new(session: Session) -> bool:
     """Whether the stack's cluster was never complete."""
     return not was_made(session.state.recorded().get(f"patroni.{session.stack.name}"))
@@ -110,8 +115,8 @@ def is_new(session: Session) -> bool:
 
 def _follows(session: Session) -> bool | None:
     """Whether its cluster follows; None if there is nobody to ask."""
-    has_servers = session.platform.has_servers and session.state.recorded()
-    return follows(scope_of(session)) if has_servers else None
+    scope = live_scope(session) if session.state.recorded() else None
+    return follows(scope) if scope else None
 
 
 def describe(session: Session) -> OtherSite:

@@ -12,7 +12,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from pgstead.clusters.groups import patch_config
-from pgstead.clusters.patroni.sites import follows
 from pgstead.engine import plan_words
 from pgstead.engine.apply import Progress
 from pgstead.engine.plan import Action, Change, Impact, Plan
@@ -23,6 +22,7 @@ from pgstead.operations import plan as planning
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.session import Session
 from pgstead.operations.sites import discovery
+from pgstead.operations.sites.refusals import is_following
 
 KIND = "site"
 
@@ -99,7 +99,7 @@ def before_destroying(session: Session) -> tuple[str, ...]:
                 name = other.stack.name
                 if not _is_ours(other, session):
                     return ()
-                if other.platform.has_servers and follows(discovery.scope_of(other)):
+                if is_following(other):
                     words = f"{name} follows this site, and will stay read-only"
                     return (f"{words}; `pgstead promote {other.file}` lets it lead first",)
                 return (f"the other site, {name}, will drop this one's slot and stop trusting it",)
@@ -254,9 +254,9 @@ def _note_values(session: Session, other: OtherSite) -> None:
 
 def _drop_slot(other: Session, session: Session) -> None:
     """The part of a parting that cannot wait for the other site's own `up`."""
-    if other.platform.has_servers:
+    if scope := discovery.live_scope(other):
         with suppress(ClientError):
-            patch_config(discovery.scope_of(other), {"slots": {SITE_SLOT: None}})
+            patch_config(scope, {"slots": {SITE_SLOT: None}})
     other.invalidate("materials")  # without what its waiting changes have made
     _note(other, session, None, is_applied=True)
     other.materials.save()

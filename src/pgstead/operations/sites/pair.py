@@ -14,7 +14,7 @@ from pgstead.errors import PgsteadError, SpecError, StateError
 from pgstead.membership import POSTGRES_PORT, STANDBY_CLUSTER
 from pgstead.operations.session import Session
 from pgstead.operations.sites.discovery import open_other, scope_of
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 
 
 @dataclass(frozen=True)
@@ -67,8 +67,7 @@ class Pair:
         if not source.get("host"):
             return False
         port = source.get("port") or POSTGRES_PORT
-        hosts = {host: host for host in source["host"].split(",")}
-        return any(together(lambda host: answers(host, port), hosts).values())
+        return any(for_each(lambda host: answers(host, port), source["host"].split(",")).values())
 
 
 def has_site(session: Session) -> bool:

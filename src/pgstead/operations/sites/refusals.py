@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.sites import follows
 from pgstead.clusters.postgres import site_links
-from pgstead.clusters.servers import every_server, follows
 from pgstead.errors import Refused
 from pgstead.operations.session import Session
 
 
 def is_following(session: Session) -> bool:
     """Whether the stack's cluster follows another site now."""
-    return session.platform.has_servers and any(map(follows, every_server(session)))
+    return any(map(follows, session.live_groups.patroni.values()))
 
 
 def refuse_following(session: Session, so: str, hint: str = "") -> None:

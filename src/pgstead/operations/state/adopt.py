@@ -181,15 +181,12 @@ def _in_repository(
 
 def _check_lost(url: str, name: str) -> None:
     """Raise `StateError` if there is a state: an existing one is never replaced."""
-    state = open_state(url, name, create=False)
-    try:
-        check_empty(state)
-    except StateError as error:
-        raise StateError(
-            error.message, hint="no need to adopt: run `pgstead plan` to see what it contains"
-        ) from None
-    finally:
-        state.close()
+    with closing(open_state(url, name, create=False)) as state:
+        try:
+            check_empty(state)
+        except StateError as error:
+            hint = "no need to adopt: run `pgstead plan` to see what it contains"
+            raise StateError(error.message, hint=hint) from None
 
 
 def _exported(name: str, source: Source) -> Mapping[str, Any] | None:
@@ -201,12 +198,8 @@ def _exported(name: str, source: Source) -> Mapping[str, Any] | None:
 
 def _look(stack: spec.Stack, file: Path) -> tuple[Found, ...]:
     """All machines of stacks with this name, whatever their id."""
-    state = draft(stack.name)
-    try:
-        session = Session(file, stack, state, keys=passing_key(state.stack_id))
-        return session.platform.found()
-    finally:
-        state.close()
+    with closing(draft(stack.name)) as state:
+        return Session(file, stack, state, keys=passing_key(state.stack_id)).platform.found()
 
 
 def _choose(
@@ -288,9 +281,8 @@ def _of_found(
     file: Path, stack: spec.Stack, content: Content | None, found: Chosen
 ) -> Iterator[Session]:
     """A session with a draft state in memory: what was stored, and all machines that were found."""
-    state = draft(stack.name, found.stack_id)
-    keys = passing_key(state.stack_id)
-    try:
+    with closing(draft(stack.name, found.stack_id)) as state:
+        keys = passing_key(state.stack_id)
         if content is not None:
             put_content(state, content, keys)
         known = state.recorded()
@@ -301,8 +293,6 @@ def _of_found(
             if one.address:
                 session.materials.address(one.machine, one.address)
         yield session
-    finally:
-        state.close()
 
 
 def _as_found(one: Found, known: Recorded | None) -> Recorded:

@@ -20,7 +20,7 @@ from pgstead.engine.state.sharing import LOOK_SHARE, needs_passphrase
 from pgstead.errors import NoAnswer, PgsteadError, PlatformError, StateError
 from pgstead.machine import File
 from pgstead.operations import platforms
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.platforms.base import Found, HasLabels
 from pgstead.platforms.guests.keys import MATERIAL
 from pgstead.reach.guest import from_file
@@ -149,7 +149,7 @@ class GuestKeepers:
             redaction.remember([self._unsealed])
         names = [one.machine for one in self._found]
         if self.wake and not state.recorded():
-            together(self._platform().start, {name: name for name in names})
+            for_each(self._platform().start, names)
         return {name: partial(self._send, name) for name in names}
 
     def _labelled_in_time(self, state: State) -> tuple[Found, ...]:
@@ -210,7 +210,7 @@ class GuestKeepers:
             with suppress(PgsteadError):
                 platform.set_label(machine, text)
 
-        together(label, {name: name for name in self.of(state)})
+        for_each(label, self.of(state))
 
     def _send(self, machine: str, words: Sequence[str], text: str) -> str:
         way, command = self._platform().reach(machine), _command(self.stack.name, words)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from pgstead import spec
@@ -102,11 +102,9 @@ def discard(file: Path, *, accept: Callable[[str, str], bool]) -> tuple[str, ...
 def unlock(file: Path, *, accept: Callable[[str], bool]) -> bool:
     """Remove the lock of a command that hangs; False if there was none, or the user declined."""
     state, _ = open_stack_state(spec.load(file), file)
-    try:
+    with closing(state):
         holder = holder_of(state)
         if is_free(state) or not accept(str(holder or "an unknown holder")):
             return False
         force_unlock(state)
         return True
-    finally:
-        state.close()

@@ -80,8 +80,8 @@ def _status(
     patroni = ask_patroni(session.machines)
     own = ask("the state", lambda: tuple(_state_problems(session)))
     events = ask("the sentinel's events", partial(sentinel_events.events, session, SHOWN_EVENTS))
-    server_facts = cut_off = importing = sites = settings = None
-    reported = upgrade = alerts = installed = None
+    server_facts = cut_off = importing = sites = settings = alerts = None
+    reported = upgrade = installed = None
     if real:
         server_facts = ask("the servers' checks", partial(readers.read, groups, previous))
         cut_off = ask("the sentinel", partial(sentinel_events.without_etcd, session))
@@ -91,10 +91,10 @@ def _status(
             lambda: site_links.look(groups, patroni.answer_or(None), session.file),
         )
         settings = ask("roles and settings", partial(_settings_problems, session, groups))
+        alerts = ask("the alerts", partial(_alerts, session))
     if conditions:
         reported = ask("the agents", partial(agents.look, session))
         upgrade = ask("the way back from the upgrade", partial(_upgrade_progress, session, groups))
-        alerts = ask("the alerts", partial(_alerts, session))
         installed = Question(partial(_ask_versions, session))
     succession = Question(partial(read_awaited, groups)) if real else None
     holders = virtual_ip.Holders(session.platform, session.machines if real else ())
@@ -407,7 +407,7 @@ def _shut_out(session: Session, address: str, reasons: Mapping[str, str]) -> Ite
 
 def _alerts(session: Session) -> tuple[str, tuple[Finding, ...]]:
     """A sentence about the last alert, and the problems that keep alerts from being sent."""
-    if session.stack.alerts is None or not session.platform.has_servers:
+    if session.stack.alerts is None:
         return "", ()
     from pgstead.operations import alerts  # noqa: PLC0415 - only for stacks that have some
 
@@ -430,9 +430,7 @@ def _upgrade_progress(session: Session, groups: Groups) -> tuple[str, ...]:
         return (
             "`pgstead upgrade` is running: queries may be slow until it has gathered statistics",
         )
-    if not session.platform.has_servers or not any(
-        machine.fallback for machine in session.machines
-    ):
+    if not any(machine.fallback for machine in session.live_machines):
         return ()
     from pgstead.clusters.upgrades import fallback  # noqa: PLC0415 - only for stacks that want one
 

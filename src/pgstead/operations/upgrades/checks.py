@@ -16,16 +16,13 @@ from pgstead.clusters.pooler.pause import settings_of
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import WayBack
 from pgstead.clusters.upgrades.standbys import Layout, refusals
-from pgstead.errors import (
-    MissingSoftware,
-    Refused,
-)
+from pgstead.errors import MissingSoftware, Refused
 from pgstead.membership import PAUSE_SECONDS
 from pgstead.operations.backups import pgbackrest_release
 from pgstead.operations.package_sources import check_machines
 from pgstead.operations.preflight import check_start
 from pgstead.operations.upgrades.members import Members
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.waiting import waiting_for
 
 WRITES_STOP = 9.0
@@ -132,7 +129,7 @@ class Checks(Members):
             return self._call(machine, "compare", until=measured["position"])
 
         with waiting_for("the standbys to compare their files with the leader's", LONGEST):
-            return together(compare, {one: one for one in standbys})
+            return for_each(compare, standbys)
 
     def _refusals(self, unlinked: Mapping[str, str]) -> Iterator[str]:
         return refusals(
@@ -225,7 +222,7 @@ class Checks(Members):
                     " only with `install_dependencies: true`",
                 )
 
-        together(install, {one: one for one in self.everyone})
+        for_each(install, self.everyone)
 
 
 def _notice(settings: Mapping[str, str] | None) -> str:

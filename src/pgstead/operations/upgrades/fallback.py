@@ -42,8 +42,8 @@ from pgstead.operations.upgrades.major import (
     unfinished,
 )
 from pgstead.operations.upgrades.members import Upgrading
-from pgstead.parallel import together
-from pgstead.platforms.base import KEPT
+from pgstead.parallel import for_each
+from pgstead.platforms.base import KEPT, stamp
 from pgstead.waiting import waiting_for
 
 Accept = Callable[[str, Following], bool]
@@ -96,19 +96,14 @@ def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgrade
         work.find_leader("finish its upgrade")
         if not accept(work.target.name, seen):
             return None
-        message, hint = (
-            "interrupted: the old version, kept for a rollback, is not removed yet",
-            "run the command again",
-        )
-        steps = work.finishing()
         run_steps(
             session,
             f"{UPGRADE} --finish",
             work.note.owner,
-            steps,
+            work.finishing(),
             say=say,
-            message=message,
-            hint=hint,
+            message="interrupted: the old version, kept for a rollback, is not removed yet",
+            hint="run the command again",
         )
         return Upgraded(work.target.name, seen.way.old, seen.way.new, None)
 
@@ -228,7 +223,7 @@ class _Return(Upgrade):
                 self.sequences = json.dumps(self._call(source, "prove", **applied))
 
         with waiting_for(f"{source} to report whether anything is missing", STOP_SECONDS):
-            together(stop, {one: one for one in self.everyone})
+            for_each(stop, self.everyone)
 
     def _stop_member(self, machine: str) -> None:
         self._call(machine, "stop_new")  # a paused Patroni would leave it running
@@ -238,15 +233,14 @@ class _Return(Upgrade):
         """From here on the old version's data is what counts."""
         self._push(self.way.follower, "pack", self.sequences)
         self._call(self.way.follower, "set_sequences")
-        self._write(kept=f"{KEPT}{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}")
+        self._write(kept=f"{KEPT}{stamp()}Z")
 
     def _convert(self) -> None:
         follower = self.way.follower
         if self.stopped_at is None:  # machines may have booted since the earlier run
-            together(self._stop_member, {one: one for one in self.everyone})
+            for_each(self._stop_member, self.everyone)
         system = self._call(follower, "take_over", keep=self.note.kept)["system"]
-        others = {one: one for one in self.everyone if one != follower}
-        together(lambda one: self._call(one, "give_way"), others)
+        self._call_all("give_way", [one for one in self.everyone if one != follower])
         self._write(converted=system)
 
     def _start(self) -> None:
@@ -259,10 +253,10 @@ class _Return(Upgrade):
             elif not self._serves(machine):
                 self._update(machine)
 
-        together(prepare, {one: one for one in self.everyone})
+        for_each(prepare, self.everyone)
         self._await_leader(self.way.old)  # Patroni waits 5 s after a copy that came too early
         waiting = (one for one in self.everyone if one != self.way.follower)
-        together(self._update, {one: one for one in waiting if not self._serves(one)})
+        for_each(self._update, [one for one in waiting if not self._serves(one)])
         self.poolers.end()
 
     def _name_outdated(self) -> None:
@@ -278,11 +272,10 @@ class _Return(Upgrade):
         """Have the new version serve, as before the return began."""
         self.say(f"have PostgreSQL {self.note.new} serve again")
         self.session.holds.hold_agents(UPGRADE)
-        everyone = {one: one for one in self.everyone}
         if self.note.stopping:
             self.poolers.begin(0)
             self._stop_member(self.way.source)
-            together(self._stop_member, everyone)
+            for_each(self._stop_member, self.everyone)
             self._forget(self.way.source, following=True)
             # Only the source has the slots. Its Patroni would take the stopped server for one that
             # has crashed, and fail over to a standby that runs already.
@@ -290,7 +283,7 @@ class _Return(Upgrade):
             with suppress(NotReady):  # then a standby has to serve
                 self._await_leader(self.note.new)
             self._write(stopping=False)
-        together(lambda one: start_servers(self.session, one, self.target.service), everyone)
+        for_each(lambda one: start_servers(self.session, one, self.target.service), self.everyone)
         self._resume()
         self._end()
 

@@ -33,14 +33,7 @@ from pgstead.clusters.upgrades.fallback import Following
 from pgstead.clusters.upgrades.standbys import Layout
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
-from pgstead.errors import (
-    ClientError,
-    Interrupted,
-    NotReady,
-    PgsteadError,
-    PlatformError,
-    Refused,
-)
+from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError, PlatformError, Refused
 from pgstead.machine import OnChange
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
@@ -59,7 +52,7 @@ from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import store
 from pgstead.operations.upgrades.checks import Checked, Checks, copies_all, left_to_do
 from pgstead.operations.upgrades.members import Upgrading, targets
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.waiting import wait, waiting_for
 
 PAUSE_SECONDS = 60.0
@@ -394,7 +387,7 @@ class Upgrade(Checks):
             return position
 
         with waiting_for("pg_upgrade", LONGEST):
-            answers = together(work, {one: one for one in self.everyone})
+            answers = for_each(work, self.everyone)
         made = answers[note.leader]
         self.packed = self._fetch(made["packed"])
         if note.way and answers[note.way.follower] != self.position:
@@ -421,7 +414,7 @@ class Upgrade(Checks):
                 return error.message.removeprefix(f"{machine}: ")
             return ""
 
-        tried = together(why_not, {one: one for one in self.linked})
+        tried = for_each(why_not, self.linked)
         unlinked = {machine: why for machine, why in tried.items() if why}
         if refused := list(self._refusals(unlinked)):
             raise NotReady("; ".join(refused))
@@ -524,7 +517,7 @@ class Upgrade(Checks):
         ready = [one for one in self.linked if one not in self.behind]
         self._try_writing()
         self.poolers.begin(0)  # after a run that was killed
-        together(started, {one: one for one in (self.note.leader, *ready[:confirming])})
+        for_each(started, (self.note.leader, *ready[:confirming]))
         if self.target.scope is not None:
             self._await_leader(self.note.new)
         self.poolers.end()
@@ -570,7 +563,7 @@ class Upgrade(Checks):
                 self._update(machine)
             return linked
 
-        found = together(is_linked, {one: one for one in self.linked})
+        found = for_each(is_linked, self.linked)
         start_standbys(self.session, self.target, [one for one in found if found[one]])
         for machine in (one for one in found if not found[one]):
             self.say(f"have {machine} copy all data")
@@ -653,9 +646,8 @@ class Upgrade(Checks):
             self._stop_new()
             self._write(undoing=True)
         self.poolers.begin(0)
-        whole = together(
-            lambda one: self._call(one, "back", strict=self._is_strict(one))["whole"],
-            {one: one for one in self.everyone},
+        whole = for_each(
+            lambda one: self._call(one, "back", strict=self._is_strict(one))["whole"], self.everyone
         )
         first = next((one for one in self.everyone if whole[one]), None)
         if first is None:
@@ -674,23 +666,23 @@ class Upgrade(Checks):
             self._start_primary()
         start_leader(self.session, self.target, first)
         self.poolers.end()
-        others = {one: one for one in self.everyone if one != first}
-        if others:
-            together(lambda one: self._restore(old[one], whole=whole[one]), others)
-            start_standbys(self.session, self.target, list(others))
+        if others := [one for one in self.everyone if one != first]:
+            for_each(lambda one: self._restore(old[one], whole=whole[one]), others)
+            start_standbys(self.session, self.target, others)
         self._end()
 
     def _stop_new(self) -> None:
         """Stop everything. Raises `Refused`, and all serve on, if the new version has writes."""
-        service, everyone = self.target.service, {one: one for one in self.everyone}
         with suppress(NotReady):  # a server that starts or stops does not answer
             if self._has_written():
                 raise too_late(self.session, self.note)
         self.poolers.begin(0)
-        together(self._stop_servers, everyone)
+        for_each(self._stop_servers, self.everyone)
         self._call_all("stop_new")  # a paused Patroni leaves PostgreSQL running
         if self._has_written():
-            together(lambda one: start_servers(self.session, one, service), everyone)
+            for_each(
+                lambda one: start_servers(self.session, one, self.target.service), self.everyone
+            )
             if self.target.scope is not None:
                 self._start_primary()
             self.poolers.end()

@@ -18,10 +18,7 @@ from pgstead.clusters.servers import Servers, every_server
 from pgstead.clusters.upgrades.fallback import WayBack
 from pgstead.connection import passfile_line
 from pgstead.engine.resource import Resource
-from pgstead.errors import (
-    NotReady,
-    Refused,
-)
+from pgstead.errors import NotReady, Refused
 from pgstead.machine import File, OnChange, binary, path
 from pgstead.membership import PostgresAccess
 from pgstead.modules import upgrades
@@ -31,7 +28,7 @@ from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations.backups.restore import etcd_of
 from pgstead.operations.session import Session
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.reach.base import as_user, real_path
 
 PART = 2 << 20
@@ -182,7 +179,7 @@ class Members:
             self._push(machine, "secret", role.password)
             self._push(machine, "pgpass", passfile_line(role.name, role.password))
 
-        together(send, {one: one for one in self.everyone})
+        for_each(send, self.everyone)
 
     def _push(self, machine: str, ending: str, text: str) -> None:
         place = f"{self._data(machine)}.upgrade.{ending}"
@@ -223,7 +220,7 @@ class Members:
 
     def _call_all(self, verb: str, machines: Iterable[str] | None = None, **more: Any) -> Any:
         names = self.everyone if machines is None else machines
-        return together(lambda one: self._call(one, verb, **more), {one: one for one in names})
+        return for_each(lambda one: self._call(one, verb, **more), names)
 
     def _fetch(self, size: int) -> str:
         """The archive that the leader has packed for the standbys."""

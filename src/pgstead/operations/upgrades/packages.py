@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Generator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
@@ -31,6 +30,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import look
+from pgstead.parallel import for_each
 from pgstead.platforms.base import SharesAddresses
 from pgstead.platforms.guests import packages
 from pgstead.spec.hosts import HostsPlatform
@@ -141,7 +141,8 @@ class _Upgrade:
                 errors[error.message] = None
 
         @working("look for Patroni in pip's index")
-        def patroni(machine: str, venv: str) -> None:
+        def patroni(machine: str) -> None:
+            venv = venvs[machine]
             try:
                 packages.find_patroni(platform.reach(machine), machine, venv, TESTED, self.proxy)
             except PgsteadError as error:
@@ -154,9 +155,8 @@ class _Upgrade:
             for one in found
             if one.venv and one.can_be_had
         }
-        with ThreadPoolExecutor(len(systems) + len(venvs)) as pool:
-            list(pool.map(lists, systems.values()))
-            list(pool.map(patroni, venvs, venvs.values()))
+        for_each(lists, systems.values())
+        for_each(patroni, venvs)
         if errors:
             raise PlatformError(
                 "not all sources of packages answer, so nothing was changed:\n  "
