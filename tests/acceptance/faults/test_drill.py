@@ -36,11 +36,12 @@ def test_a_drill_measures_failover_and_leaves_the_cluster_healthy(stack: Stack) 
     words = [word for name in STRUCK for word in ("--fault", name)]
     demands = ["lost == 0", "max(write_outage) <= 300s", "postgres-killed: timeline_changes == 1"]
     words += [word for demand in demands for word in ("--assert", demand)]
-    page = str(stack.folder / "drill.html")
+    page = stack.folder / "drill.html"
     with awkward_settings(stack.dsn("--admin"), "app"):
-        drilled = stack.json("drill", str(stack.file), "--yes", "--report", page, *words)
+        drilled = stack.json("drill", str(stack.file), "--yes", "--report", str(page), *words)
     each_fault_is_measured_and_nothing_is_lost(drilled)
     every_client_wrote_before_and_after(drilled)
+    assert page.read_text(encoding="utf-8").count("<svg") == len(STRUCK)
     the_cluster_is_whole_and_the_table_gone(stack)
 
 
@@ -73,8 +74,6 @@ def the_cluster_is_whole_and_the_table_gone(stack: Stack) -> None:
     """A drill waits for the members. Their agents and checks may report a moment later."""
     stack.becomes_whole(30)
     assert not has_table(stack)
-    page = (stack.folder / "drill.html").read_text(encoding="utf-8")
-    assert page.count("<svg") == len(STRUCK)
 
 
 @pytest.mark.exhaustive
