@@ -65,8 +65,9 @@ production: dev ## the stack of docs/production.md on three hosts, with everythi
 virtual: dev ## two virtual machines on libvirt: etcd, and a PostgreSQL server of its own
 	$(PYTEST) -m 'virtual and not exhaustive' tests/e2e
 
+# Many of these have a cluster on three hosts. With more of them than processors, none gets on.
 exhaustive: dev ## kills at every step, other releases of Debian, and other variants
-	$(PYTEST) $(PARALLEL) -m 'exhaustive and not virtual'
+	$(PYTEST) -n $(shell nproc) -m 'exhaustive and not virtual'
 
 machines: dev ## all virtual machines and images, those of `make virtual` included
 	$(PYTEST) -m virtual
