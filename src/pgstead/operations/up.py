@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
@@ -75,8 +76,9 @@ def up(
     """
     began = time.monotonic() if began is None else began
     saved = saved or planning.read(file)
-    with open_session(saved.file if saved else file, command="up", check=require) as session:
-        made = planning.make(session, recreate=saved.recreate if saved else recreate)
+    file, recreate = (saved.file, saved.recreate) if saved else (file, recreate)
+    with open_session(file, command="up", check=require) as session:
+        made = planning.make(session, recreate=recreate)
         shown = other_site.with_other_site(session, made)
         asking.warn(session.warnings)
         if made.refused:
@@ -98,7 +100,7 @@ def up(
         has_backups = planning.concerns_backups(session)
         if has_backups:
             repository_change.prepare(session, made)
-        done = _carried_out(session, made, asking, began)
+        done = _carried_out(session, made, asking, began, recreate)
         if session.materials.goes_on():
             done = _with_internal_authority(session, made, asking, began, done)
         untold = other_site.finish(session, asking, apply_plan, is_shown=bool(at_other_site))
@@ -159,7 +161,9 @@ def _claim_addresses(session: Session) -> bool:
     return True
 
 
-def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> Up:
+def _carried_out(
+    session: Session, made: Plan, asking: Asking, began: float, recreate: Collection[str] = ()
+) -> Up:
     """Apply the plan, and wait for the first write if there is a new PostgreSQL."""
     session.materials.save()
     if session.sharing is not None:
@@ -180,9 +184,8 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
     applied = [made]
     with first.trying() if first else nullcontext():
         try:
-            changed = run_recorded(
-                session, "up", lambda journal: _rounds(session, applied, asking, journal, first)
-            )
+            rounds = partial(_rounds, session, applied, asking, first=first, recreate=recreate)
+            changed = run_recorded(session, "up", rounds)
         finally:
             asking.warn(tuple(session.drain_warnings))
             session.drain_warnings.clear()
@@ -293,7 +296,9 @@ def _rounds(
     plans: list[Plan],
     asking: Asking,
     journal: AppliedJournal,
+    *,
     first: FirstWrite | None,
+    recreate: Collection[str],
 ) -> tuple[str, ...]:
     """Apply the first plan, and what shows only afterwards. Each applied plan joins `plans`."""
     made = plans[0]
@@ -301,7 +306,7 @@ def _rounds(
     with asking.watching() as shown:
         progress = Witness(shown, first, lambda: refresh_files(session))
         if replace_expired(session, made, journal):
-            made = planning.make(session)
+            made = planning.make(session, recreate=recreate)
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
             apply(made, replace(run, leaders=lambda: planning.leaders(session)))

@@ -35,10 +35,10 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return made
 
 
-def save(file: Path) -> Path:
+def save(file: Path, *recreate: str) -> Path:
     target = file.with_suffix(".plan")
     with open_session(file) as session:
-        plan.save(session, plan.make(session), target, recreate=())
+        plan.save(session, plan.make(session, recreate=recreate), target, recreate=recreate)
     return target
 
 
@@ -73,3 +73,17 @@ def test_a_plan_is_refused_if_a_value_from_outside_has_changed(
     monkeypatch.setenv("WORK_MEM", "16MB")
     with pytest.raises(Refused, match="out of date"):
         up(saved, ASKING)
+
+
+@pytest.mark.parametrize("reason", ["_claim_addresses", "replace_expired"])
+def test_what_may_be_recreated_holds_when_up_must_plan_again(
+    file: Path, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lost = "machine.etcd-1"
+    up(file, ASKING)
+    with open_session(file) as session:
+        session.providers["machine"].world.put(lost, None)
+    with pytest.raises(Refused, match=lost):
+        up(file, ASKING)
+    monkeypatch.setattr(f"pgstead.operations.up.{reason}", lambda *_: True)
+    assert lost in up(save(file, lost), ASKING).changed
