@@ -65,7 +65,8 @@ def fenced(stack: Stack, session: Session, leader: str, strike: str) -> None:
     assert back in said
     log = stack.run("logs", str(stack.file), "sentinel", "--since", "1h").stdout
     assert f"done: {leader} lost the leader's key" in log
-    assert (f"{leader} is off" in said) == (strike == "frozen")
+    if strike == "frozen":  # one that is slow to die may be powered off, too
+        assert f"{leader} is off" in said
 
 
 def test_up_has_started_it_with_an_etcd_user_that_can_do_no_more_than_it_must(

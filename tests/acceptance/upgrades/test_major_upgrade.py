@@ -330,9 +330,16 @@ def test_it_is_upgraded_while_clients_write_and_a_subscriber_reads(both: Path) -
         leader = stack.leader()
         kill(stack, leader)  # the other one can lead with what it was given
         stack.run("stop", str(stack.file), leader, "--yes")
-        with writing(stack.dsn()):
-            stack.run("start", str(stack.file), leader)
+        wait(
+            lambda: "leader" in (stack.roles() | {leader: ""}).values(),
+            deadline=120,
+            what="the other member to lead",
+            interval=SLOWLY,
+        )
+        stack.run("start", str(stack.file), leader)  # commits wait for a standby
         stack.becomes_whole()
+        with writing(stack.dsn()) as ledger:
+            wait(lambda: bool(ledger.acknowledged), deadline=60, what="a commit")
 
 
 @pytest.mark.exhaustive
