@@ -30,6 +30,7 @@ from pgstead.modules.checks import (
     check_nics,
     check_single_bootstrap,
     check_virtual_ips,
+    etcd_access,
     mixed_patroni,
     narrow_balancers,
     refuse_old_patroni,
@@ -40,6 +41,7 @@ from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.on_call import on_call_software
 from pgstead.modules.outputs import OutputValue
 from pgstead.modules.parts.certificates import Issuing
+from pgstead.modules.parts.guest import SystemVariables
 from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
@@ -53,9 +55,9 @@ from pgstead.modules.sites import pairing_of, with_inherited
 from pgstead.modules.timings import ClusterTimings, cluster_timings, joint_cautions
 from pgstead.modules.tuning.servers import Tuned, with_tuning
 from pgstead.spec import ModuleSource, Stack
-from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.nearest import suggestion
 from pgstead.spec.parser import Collected
+from pgstead.spec.settings import is_unreachable
 from pgstead.spec.source import TreePath, dotted
 
 __all__ = ["KINDS", "MODELS", "Blueprint", "OutputValue", "build", "secrets_of"]
@@ -103,7 +105,7 @@ def _with_spellings(stack: Stack) -> Stack:
 
 def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Blueprint:
     in_user_data = getattr(stack.platform, "delivery", None) == "user_data"
-    unreachable = in_user_data or getattr(stack.platform, "reach", None) == "none"
+    unreachable = is_unreachable(stack.platform)
     context = replace(
         context, authorities=_authorities(stack), unreachable=unreachable, in_user_data=in_user_data
     )
@@ -114,27 +116,20 @@ def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Bluep
     given = with_inherited(stack, _parsed(stack, modules, resolver), context)
     parsed, tunings = with_tuning(stack, given, context)
     context = replace(
-        context,
+        _with_members(context, parsed.values()),
         other_site=pairing_of(context.materials).other if stack.cluster else None,
         starts_following=bool(stack.cluster and stack.cluster.postgres.follow),
         own_parameters={name: each for one in tunings for name, each in one.own.items()},
         tuned=bool(tunings) and all(one.share for one in tunings),
-        etcd_managed=_managed(parsed.values()),
-        patroni_members=_members(parsed.values(), context),
-        virtual_ips=_virtual_ips(parsed.values(), context),
-        balancers=sum(isinstance(one, PostgresLoadBalancer) for one in parsed.values()),
-        balancer_addresses=tuple(
-            context.materials.address(one.name, one.wanted_ip)
-            for one in parsed.values()
-            if isinstance(one, PostgresLoadBalancer)
-        ),
     )
     made = []
     for module in modules:
         own = replace(context, former_first_boot=resolver.name(module) in former)
         made.append(_built(stack, module, resolver, parsed, own))
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
-    built = _with_command(stack, _with_agents(stack, built, context), context)
+    built = _with_agents(stack, built, context)
+    machines = [one.machine for one in built]
+    built = [one.with_software(on_call_software(stack, one, machines, context)) for one in built]
     check_nics(stack, built)
     check_agreement(stack, built)
     check_single_bootstrap(built)
@@ -143,7 +138,7 @@ def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Bluep
     check_etcd_users(stack, built)
     timings = cluster_timings(built)
     return Blueprint(
-        machines=tuple(one.machine for one in built),
+        machines=tuple(map(_finished, built)),
         outputs={module.key: resolver.outputs(module) for module in modules},
         warnings=_warnings(
             stack, built, (*joint_cautions(timings), *shared_with_roles(built, context))
@@ -202,35 +197,32 @@ def _parsed(
     return {key: one for key, one in each.items() if one is not None}
 
 
-def _managed(parsed: Iterable[Issuing]) -> frozenset[str]:
-    """The tokens of etcd clusters of which a member bootstraps authentication."""
-    members = (one for one in parsed if isinstance(one, EtcdServer))
-    return frozenset(
-        one.cluster.initial_token for one in members if one.authentication_bootstrap.bootstrap
+def _with_members(context: Context, parsed: Iterable[Issuing]) -> Context:
+    """The context with what each module must know of the others in its cluster."""
+    managed: set[str] = set()
+    members: dict[tuple[str, str], tuple[str, ...]] = {}
+    balancers: list[str] = []
+    virtual_ips: dict[str, tuple[str, ...]] = {}
+    for variables in parsed:
+        if isinstance(variables, EtcdServer) and variables.authentication_bootstrap.bootstrap:
+            managed.add(variables.cluster.initial_token)
+        elif isinstance(variables, PatroniServer):
+            cluster = (variables.patroni.namespace, variables.patroni.scope)
+            address = context.materials.address(variables.name, variables.wanted_ip)
+            members[cluster] = (*members.get(cluster, ()), address)
+        elif isinstance(variables, PostgresLoadBalancer):
+            address = context.materials.address(variables.name, variables.wanted_ip)
+            balancers.append(address)
+            if (shared := variables.virtual_address) is not None:
+                virtual_ips[shared] = (*virtual_ips.get(shared, ()), address)
+    return replace(
+        context,
+        etcd_managed=frozenset(managed),
+        patroni_members=members,
+        virtual_ips=virtual_ips,
+        balancers=len(balancers),
+        balancer_addresses=tuple(balancers),
     )
-
-
-def _members(
-    parsed: Iterable[Issuing], context: Context
-) -> Mapping[tuple[str, str], tuple[str, ...]]:
-    """The addresses of each Patroni cluster's members, by namespace and scope."""
-    found: dict[tuple[str, str], tuple[str, ...]] = {}
-    for one in parsed:
-        if isinstance(one, PatroniServer):
-            cluster = (one.patroni.namespace, one.patroni.scope)
-            address = context.materials.address(one.name, one.wanted_ip)
-            found[cluster] = (*found.get(cluster, ()), address)
-    return found
-
-
-def _virtual_ips(parsed: Iterable[Issuing], context: Context) -> Mapping[str, tuple[str, ...]]:
-    """The addresses of the load balancers that share each virtual address."""
-    found: dict[str, tuple[str, ...]] = {}
-    for one in parsed:
-        if isinstance(one, PostgresLoadBalancer) and (shared := one.virtual_address) is not None:
-            address = context.materials.address(one.name, one.wanted_ip)
-            found[shared] = (*found.get(shared, ()), address)
-    return found
 
 
 def _built(
@@ -295,18 +287,13 @@ def _with_snapshots(built: Sequence[Built], context: Context) -> Sequence[Built]
         return built
     memberships = [one.machine.membership for one in built]
     used = {one.etcd_cluster for one in memberships if isinstance(one, PatroniMember)}
-    members = [one for one in memberships if isinstance(one, EtcdMember)]
-    access = {one.cluster: one.access for one in members if one.access is not None}
-
-    def added(one: Built) -> Built:
-        member, variables = one.machine.membership, one.variables
-        if not isinstance(member, EtcdMember) or member.cluster in used:
-            return one
-        install = isinstance(variables, EtcdServer) and variables.install_dependencies
-        extra = snapshot_software(context, member, access.get(member.cluster), install=install)
-        return one.with_software(extra)
-
-    return [added(one) for one in built]
+    access = etcd_access(one.machine for one in built)
+    return [
+        one.with_software(snapshot_software(context, member, access.get(member.cluster)))
+        if isinstance(member, EtcdMember) and member.cluster not in used
+        else one
+        for one, member in zip(built, memberships, strict=True)
+    ]
 
 
 def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequence[Built]:
@@ -332,18 +319,12 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
     return [added(one) for one in built]
 
 
-def _with_command(stack: Stack, built: Sequence[Built], context: Context) -> Sequence[Built]:
-    """Add `pgstead-host` to each machine."""
-    machines = [one.machine for one in built]
-    known = stack.platform.hosts if isinstance(stack.platform, HostsPlatform) else {}
-    hosts = {host.address: name for name, host in known.items()}
-
-    return [
-        one.with_software(
-            on_call_software(stack.name, one.machine, one.variables, machines, context, hosts=hosts)
-        )
-        for one in built
-    ]
+def _finished(built: Built) -> Machine:
+    """The machine. Its parts name their packages even if its image holds them already."""
+    machine, variables = built.machine, built.variables
+    if isinstance(variables, SystemVariables) and not variables.install_dependencies:
+        return replace(machine, software=replace(machine.software, packages=()))
+    return machine
 
 
 def _warnings(

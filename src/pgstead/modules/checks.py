@@ -13,6 +13,7 @@ from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.etcd_versions import asks_for_login, tells_root_alone
 from pgstead.modules.parts.scripts import DONE, folders
 from pgstead.modules.parts.software import combine, numbers, version_text
+from pgstead.modules.patroni_server.machine import patroni_program
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.registry import Kind
@@ -42,6 +43,12 @@ class Built:
 
     def with_software(self, more: Software) -> Built:
         return self.with_machine(software=combine(self.machine.software, more))
+
+
+def etcd_access(machines: Iterable[Machine]) -> dict[str, EtcdAccess]:
+    """The users of each etcd cluster that has some, by its token."""
+    members = (machine.membership for machine in machines)
+    return {m.cluster: m.access for m in members if isinstance(m, EtcdMember) and m.access}
 
 
 def check_names(stack: Stack, named: Iterable[tuple[ModuleSource, str]]) -> None:
@@ -143,11 +150,7 @@ def check_etcd_users(stack: Stack, built: Sequence[Built]) -> None:
 
     Users of an etcd cluster outside the stack are not known.
     """
-    access = {
-        member.cluster: member.access
-        for one in built
-        if isinstance(member := one.machine.membership, EtcdMember) and member.access is not None
-    }
+    access = etcd_access(made.machine for made in built)
     for one in built:
         membership = one.machine.membership
         if isinstance(membership, PatroniMember) and isinstance(one.variables, PatroniServer):
@@ -183,7 +186,7 @@ def refuse_old_patroni(built: Sequence[Built]) -> Sequence[Built]:
     """
     members = [(one.machine.membership, one.machine.release) for one in built]
     etcd = [(member, release) for member, release in members if isinstance(member, EtcdMember)]
-    guarded = {member.cluster for member, _ in etcd if member.access is not None}
+    guarded = etcd_access(one.machine for one in built)
     releases = {m.cluster: release for m, release in etcd if release and m.cluster in guarded}
     return [_checked_patroni(one, releases) for one in built]
 
@@ -211,7 +214,6 @@ def _checked_patroni(one: Built, releases: Mapping[str, str]) -> Built:
 
 def _check_on_machine(machine: Machine, etcd: str) -> Command:
     """A command that compares the versions on the machine, before Patroni starts there."""
-    program = next(one.command[0] for one in machine.software.services if one.name == "patroni")
     name = f"patroni-for-etcd-{etcd}"
     reason, hint = _without_login("$found", etcd)
     script = render(
@@ -222,7 +224,8 @@ def _check_on_machine(machine: Machine, etcd: str) -> Command:
         hint=hint,
     ).rstrip()
     done = f"{DONE}/{name}"
-    return Command(name, ("/bin/sh", "-c", script, name, program, path(done)), creates=done)
+    argv = ("/bin/sh", "-c", script, name, patroni_program(machine), path(done))
+    return Command(name, argv, creates=done)
 
 
 def _lists_to_root_alone(etcd: str) -> tuple[str, str]:

@@ -34,23 +34,12 @@ SETTINGS = f"{CONFIGURATION}/settings.json"
 PASSWORDS = f"{CONFIGURATION}/pgpass"
 
 
-def monitoring_software(
-    context: Context,
-    server: Server,
-    address: str,
-    *,
-    serve: bool,
-    install: bool,
-    clients: str = "ca.crt",
-) -> Software:
-    """The exporter of a PostgreSQL server's metrics.
+def monitoring_software(context: Context, server: Server, address: str, clients: str) -> Software:
+    """The exporter of a PostgreSQL server's metrics, for load balancers.
 
-    There is none unless it is to `serve` load balancers. Its files are reloaded, not restarted
-    with: PostgreSQL has nothing to do with them. `clients` names the file, among the server's
-    certificates, with the authority of the load balancers'.
+    Its files are reloaded, not restarted with: PostgreSQL has nothing to do with them. `clients`
+    names the file, among the server's certificates, with the authority of the load balancers'.
     """
-    if not serve:
-        return Software()
     settings = {
         "programs": directory_of("postgresql"),
         "sockets": path(server.sockets),
@@ -67,7 +56,7 @@ def monitoring_software(
     if context.backups and context.backups.settings.second:
         settings["second_notes"] = path(folder_for(SECOND, NOTES))
     return Software(
-        packages=(Package("python3"),) if install else (),
+        packages=(Package("python3"),),
         directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),
         files=(
             File(

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
-from types import MappingProxyType
 
 from pgstead.agent.backups.repository_names import SECOND
 from pgstead.agent.on_call.cards import (
@@ -31,6 +30,7 @@ from pgstead.membership import (
 from pgstead.modules.agent import software as agents
 from pgstead.modules.backups import pgbackrest
 from pgstead.modules.base import Context
+from pgstead.modules.checks import Built, etcd_access
 from pgstead.modules.etcd_server import machine as etcd
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.patroni_server import machine as patroni
@@ -38,6 +38,8 @@ from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET
 from pgstead.modules.postgres_server import installation as standalone
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.render import render
+from pgstead.spec import Stack
+from pgstead.spec.hosts import HostsPlatform
 
 _PLATFORMS = ("hosts", "libvirt", "openstack")
 """Elsewhere, pgstead itself is at hand."""
@@ -47,31 +49,25 @@ _PASSFILE = f"{standalone.FOLDER}/on-call-pgpass"
 
 
 def on_call_software(
-    stack: str,
-    machine: Machine,
-    variables: object,
-    machines: Sequence[Machine],
-    context: Context,
-    *,
-    hosts: Mapping[str, str] = MappingProxyType({}),
+    stack: Stack, built: Built, machines: Sequence[Machine], context: Context
 ) -> Software:
-    """No service reads any of it. A machine that pgstead cannot reach gets it only when created.
-
-    `hosts` are the names of the stack file's hosts, by the address or DNS name that it gives them.
-    """
+    """No service reads any of it. A machine that pgstead cannot reach gets it only when created."""
+    machine = built.machine
     own = _peer(machine)
     if own is None or context.facts.platform not in _PLATFORMS:
         return Software()
-    prefix = unit_prefix(stack, machine.name) if context.facts.shares_host else ""
+    prefix = unit_prefix(stack.name, machine.name) if context.facts.shares_host else ""
     secrets = tuple(_secrets(machine, machines))
     peers = [peer for one in machines if (peer := _peer(one))]
+    known = stack.platform.hosts if isinstance(stack.platform, HostsPlatform) else {}
+    hosts = {host.address: name for name, host in known.items()}
     card = Card(
-        stack,
+        stack.name,
         own,
         peers=peers,
         units={one.name: unit_of(f"{prefix}{one.name}") for one in machine.software.services},
         folders=[path(one.path) for one in machine.software.directories if one.data],
-        programs=dict(_programs(machine, variables, context)),
+        programs=dict(_programs(machine, built.variables, context)),
         files={name: path(one) for name, one in _files(machine, secrets)},
         strict=isinstance(member := machine.membership, PatroniMember)
         and bool(member.settings.get("synchronous_mode"))
@@ -87,7 +83,7 @@ def on_call_software(
             if isinstance(one.membership, LoadBalancer) and one.membership.virtual_ip
         },
     )
-    folder = f"{CARDS}/{stack}/{machine.name}"
+    folder = f"{CARDS}/{stack.name}/{machine.name}"
     command = render(
         "pgstead.agent", "on_call/pgstead-host.sh.j2", folder=CARDS, program=PROGRAM_FILE
     )
@@ -100,7 +96,9 @@ def on_call_software(
     if context.unreachable:  # folders would be compared, and cloud-init makes them
         return Software(files=tuple(replace(one, on_change=OnChange.CREATE_ONLY) for one in files))
     return Software(
-        directories=tuple(Directory(one, 0o755) for one in (CARDS, f"{CARDS}/{stack}", folder)),
+        directories=tuple(
+            Directory(one, 0o755) for one in (CARDS, f"{CARDS}/{stack.name}", folder)
+        ),
         files=tuple(replace(one, on_change=OnChange.RELOAD) for one in files),
     )
 
@@ -123,13 +121,9 @@ def _peer(machine: Machine) -> Peer | None:
 def _secrets(machine: Machine, machines: Sequence[Machine]) -> Iterator[File]:
     """The logins that the machine's servers do not need themselves."""
     member = machine.membership
-    if isinstance(member, EtcdMember):
-        members = (one.membership for one in machines)
-        etcds = (one for one in members if isinstance(one, EtcdMember))
-        access = next((m.access for m in etcds if m.cluster == member.cluster and m.access), None)
-        if login := administrator(access):
-            text = f"{login[0]}:{login[1]}\n"
-            yield File(_ETCD_LOGIN, text, mode=0o400, owner="etcd", secret=True)
+    access = etcd_access(machines).get(member.cluster) if isinstance(member, EtcdMember) else None
+    if login := administrator(access):
+        yield File(_ETCD_LOGIN, f"{login[0]}:{login[1]}\n", mode=0o400, owner="etcd", secret=True)
     # The system user postgres needs no password for the role of its own name.
     if (
         isinstance(member, StandaloneServer)
@@ -146,8 +140,7 @@ def _programs(
     if isinstance(member, EtcdMember):
         yield "etcdctl", [member.control]
     if isinstance(member, PatroniMember):
-        service = next(one for one in machine.software.services if one.name == "patroni")
-        yield "patronictl", [f"{service.command[0]}ctl"]
+        yield "patronictl", [f"{patroni.patroni_program(machine)}ctl"]
     if isinstance(member, PatroniMember | StandaloneServer):
         role = member.access.superuser.name
         settings = {"HOST": path(patroni.SOCKETS), "USER": role, "DATABASE": "postgres"}

@@ -14,6 +14,7 @@ from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.outputs import COMMON, Output
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.patroni_server import machine as patroni
+from pgstead.modules.patroni_server.settings import shared as patroni_shared
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer import machine as load_balancer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
@@ -61,7 +62,7 @@ class Kind:
 _OURS: Mapping[str, Kind] = {
     "etcd-server": Kind(EtcdServer, etcd.machine, {**COMMON, **etcd.OUTPUTS}, etcd.shared),
     "patroni-server": Kind(
-        PatroniServer, patroni.machine, {**COMMON, **patroni.OUTPUTS}, patroni.shared
+        PatroniServer, patroni.machine, {**COMMON, **patroni.OUTPUTS}, patroni_shared
     ),
     "postgres-load-balancer": Kind(
         PostgresLoadBalancer, load_balancer.machine, {**COMMON, **load_balancer.OUTPUTS}

@@ -18,7 +18,7 @@ from pgstead.membership import POOLER, OtherSite
 from pgstead.modules.base import Context, Materials
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.patroni_server.settings import access
-from pgstead.modules.patroni_server.variables import Parameter, PatroniServer, Postgres
+from pgstead.modules.patroni_server.variables import PatroniServer, Postgres
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.spec import Stack
 
@@ -123,7 +123,7 @@ def _as_copy(member: PatroniServer, pairing: Pairing, *, has_application: bool) 
 def _own(member: PatroniServer, context: Context, pairing: Pairing) -> dict[str, str]:
     """This stack's own values for the inherited keys; empty for a limit that is not set."""
     found = {key: "" for key in pairing.inherited if key.startswith(LIMIT)}
-    found |= {LIMIT + one.key.lower(): str(one.value) for one in member.postgres.params}
+    found |= {LIMIT + name: str(value) for name, value in member.postgres.given_parameters.items()}
     roles = access(member, context).roles
     found |= {PASSWORD + role.name: role.password for role in roles if role.password}
     return {key: value for key, value in found.items() if key in pairing.inherited}
@@ -145,9 +145,5 @@ def _with_values(postgres: Postgres, values: Mapping[str, str]) -> Postgres:
         name: role.model_copy(update={"password": words[name]}) if name in words else role
         for name, role in postgres.roles.items()
     }
-    given = [
-        one.model_copy(update={"value": limits.pop(one.key.lower(), one.value)})
-        for one in postgres.params
-    ]
-    update["params"] = (*given, *(Parameter(key=name, value=one) for name, one in limits.items()))
+    update["params"] = postgres.params_with(limits)
     return postgres.model_copy(update=update)

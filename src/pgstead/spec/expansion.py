@@ -30,7 +30,7 @@ from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.machines import EtcdMachine, PostgresMachine, Sizes, data_size, os_size
 from pgstead.spec.models import Setting
 from pgstead.spec.openstack import OpenStackPlatform
-from pgstead.spec.settings import CertificateAuthority, Password, Platform, Sentinel
+from pgstead.spec.settings import CertificateAuthority, Password, Platform, Sentinel, is_unreachable
 from pgstead.spec.source import Tree, TreePath, walk
 from pgstead.spec.timings import BalancerTcpTimings, Timings, WatchdogTimings
 from pgstead.spec.tuning import IF_NEW
@@ -683,10 +683,7 @@ class Guests:
         pgstead cannot run one, it is synced all along.
         """
         found = self._written(self.cluster.postgres, "watchdog")
-        platform = self.platform
-        if (isinstance(platform, LibvirtPlatform) and platform.reach == "none") or (
-            isinstance(platform, OpenStackPlatform) and platform.delivery == "user_data"
-        ):
+        if is_unreachable(self.platform):
             found["bootstrap_without_sync"] = False
         return found
 

@@ -12,29 +12,20 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from pgstead.agent.common.urls import ESCAPES, parse_url
 from pgstead.spec.layout import Runs
-from pgstead.spec.models import Label, Line, Location, Model, Problems, Text, is_address
+from pgstead.spec.models import Label, Line, Location, Model, Problems, Text, is_address, matching
 from pgstead.spec.postgresql_mirror import Mirrored
 
 FOLDER = "/var/lib/pgstead"
 ADDRESS_KEYS = ("address", "private_address")
 
-_USER = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
-_FOLDER = re.compile(r"(/[A-Za-z0-9_][A-Za-z0-9_.-]*)+")
+_USER = matching(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}", "must be the name of a user")
+_FOLDER = matching(
+    r"(/[A-Za-z0-9_][A-Za-z0-9_.-]*)+",
+    "must be an absolute path of letters, digits, dots, hyphens and _",
+)
 _DNS_LABEL = r"(?!-)[a-z0-9-]{1,63}(?<!-)"
 _DNS_NAME = re.compile(rf"(?=.{{1,253}}$)({_DNS_LABEL}\.)*(?!\d+$){_DNS_LABEL}")
 """Its last label is no number, so that a mistyped address is not taken for a name."""
-
-
-def _user(value: str) -> str:
-    if not _USER.fullmatch(value):
-        raise ValueError("must be the name of a user")
-    return value
-
-
-def _folder(value: str) -> str:
-    if not _FOLDER.fullmatch(value):
-        raise ValueError("must be an absolute path of letters, digits, dots, hyphens and _")
-    return value
 
 
 def _proxy(value: str) -> str:
@@ -204,7 +195,7 @@ class HostsPlatform(Model):
             " Members of one kind are always on different hosts."
         ),
     )
-    user: Annotated[Text, AfterValidator(_user)] | None = Field(
+    user: Annotated[Text, _USER] | None = Field(
         None,
         description=(
             "User to log in as: root, or one who may use sudo. By default the one that"
@@ -220,7 +211,7 @@ class HostsPlatform(Model):
     ssh_config: Location | None = Field(
         None, description="Configuration of ssh to use instead of ~/.ssh/config."
     )
-    folder: Annotated[Text, AfterValidator(_folder)] = Field(
+    folder: Annotated[Text, _FOLDER] = Field(
         FOLDER,
         description=(
             "Folder on the hosts for everything that pgstead puts there, data too; its disk should"

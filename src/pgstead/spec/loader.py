@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any
 
 from pydantic import BaseModel, SecretStr
 
@@ -125,15 +125,30 @@ def _text(path: Path) -> str:
 def _stack(tree: dict[str, Tree], source: SourceMap, environ: Mapping[str, str] | None) -> Stack:
     _check_format(tree, source)
     source, settings, cluster = _checked(tree, source, os.environ if environ is None else environ)
-    content = _content(tree, cluster, settings, source)
+    if cluster is not None:
+        cluster = expansion.fitted(cluster, settings.platform)
+    warnings = tuple(_warnings(cluster, settings, source))
+    passwords, authorities = settings.passwords, settings.certificate_authorities
+    if cluster is None:
+        modules = _modules(tree["modules"], source)
+    else:
+        modules, source = _expanded(tree, cluster, settings, source, expansion.NOWHERE)
+        authorities = expansion.with_authority(authorities, settings.name)
+        passwords = expansion.with_passwords(
+            passwords,
+            Password(),
+            watched=expansion.is_watched(cluster, settings.sentinel),
+            pooled=cluster.load_balancer.pooler is not None,
+            monitored=cluster.load_balancer.metrics is not None,
+        )
     stack = Stack(
         **{key: getattr(settings, key) for key in _PLAIN},
-        certificate_authorities=MappingProxyType(content.authorities),
-        passwords=MappingProxyType(content.passwords),
-        modules=MappingProxyType(content.modules),
-        cluster=content.cluster,
-        warnings=tuple(_warnings(content.cluster, settings, source)),
-        source=content.source,
+        certificate_authorities=MappingProxyType(authorities),
+        passwords=MappingProxyType(passwords),
+        modules=MappingProxyType(modules),
+        cluster=cluster,
+        warnings=warnings,
+        source=source,
         written=MappingProxyType(tree),
     )
     _check_references(stack)
@@ -253,14 +268,6 @@ def _check_hosts(cluster: Cluster, platform: Platform, source: SourceMap) -> Non
         raise SpecError("\n".join(lines))
 
 
-class _Content(NamedTuple):
-    cluster: Cluster | None
-    modules: dict[str, ModuleSource]
-    passwords: dict[str, Password]
-    authorities: dict[str, Any]
-    source: SourceMap
-
-
 def _cluster(
     tree: dict[str, Tree], settings: StackSettings | None, source: SourceMap
 ) -> Cluster | None:
@@ -273,31 +280,6 @@ def _cluster(
             raise SpecError("\n".join(lines))
         written = expansion.counted(written, settings.platform)
     return parse(Cluster, written, source, _AT)
-
-
-def _content(
-    tree: dict[str, Tree], cluster: Cluster | None, settings: StackSettings, source: SourceMap
-) -> _Content:
-    passwords, authorities = settings.passwords, settings.certificate_authorities
-    if cluster is None:
-        modules = _modules(tree["modules"], source)
-        return _Content(None, modules, passwords, authorities, source)
-    cluster = expansion.fitted(cluster, settings.platform)
-    watched = expansion.is_watched(cluster, settings.sentinel)
-    modules, source = _expanded(tree, cluster, settings, source, expansion.NOWHERE)
-    return _Content(
-        cluster,
-        modules,
-        expansion.with_passwords(
-            passwords,
-            Password(),
-            watched=watched,
-            pooled=cluster.load_balancer.pooler is not None,
-            monitored=cluster.load_balancer.metrics is not None,
-        ),
-        expansion.with_authority(authorities, settings.name),
-        source,
-    )
 
 
 def _expanded(

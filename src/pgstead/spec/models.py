@@ -141,6 +141,17 @@ def _is_template(value: Any) -> bool:
     return isinstance(value, str) and "${" in value and not RESOLVED.get()
 
 
+def matching(pattern: str, words: str) -> AfterValidator:
+    """A rule that the whole text matches; unlike `Field(pattern=...)`, it refuses with `words`."""
+
+    def check(value: str) -> str:
+        if not re.fullmatch(pattern, value):
+            raise ValueError(words)
+        return value
+
+    return AfterValidator(check)
+
+
 def _secret(value: Any) -> Any:
     return SecretStr(value) if isinstance(value, str) else value
 
@@ -232,12 +243,6 @@ def _locale(value: str) -> str:
     return f"{found['language']}.UTF-8{found['modifier'] or ''}"
 
 
-def _label(value: str) -> str:
-    if not re.fullmatch(_LABEL, value):
-        raise ValueError("must be lower-case letters, digits and hyphens, at most 63")
-    return value
-
-
 def is_address(value: str) -> bool:
     """Whether a text is an IPv4 or IPv6 address."""
     try:
@@ -318,7 +323,9 @@ Locale = Annotated[str, AfterValidator(_locale)]
 """A locale of the system, in UTF-8 and spelled as it lists them, or `icu:` and one of ICU's."""
 
 Label = Annotated[
-    str, AfterValidator(_label), WithJsonSchema({"type": "string", "pattern": f"^{_LABEL}$"})
+    str,
+    matching(_LABEL, "must be lower-case letters, digits and hyphens, at most 63"),
+    WithJsonSchema({"type": "string", "pattern": f"^{_LABEL}$"}),
 ]
 """A DNS label in lower case."""
 

@@ -178,26 +178,16 @@ def _given(value: Any, *, hidden: bool) -> str:
         return ", given a mapping"
     if isinstance(value, list | tuple):
         return ", given a list"
-    hidden = hidden or bool(_WITH_PASSWORD.search(str(value)))
-    return f", given {_kind(value)}" if hidden else _shown(value)
-
-
-def _shown(value: Any) -> str:
     if isinstance(value, bool):
-        return f", given {str(value).lower()}"
-    if isinstance(value, int | float):
-        return f", given {value}"
-    if isinstance(value, str) and len(value) <= _LONGEST_SHOWN and value.isprintable():
-        return f', given "{value}"'
-    return f", given {_kind(value)}"
-
-
-def _kind(value: Any) -> str:
-    if isinstance(value, bool):
-        return "true or false"
-    if isinstance(value, int | float):
-        return "a number"
-    return "text" if isinstance(value, str) else "a secret"
+        kind, shown = "true or false", str(value).lower()
+    elif isinstance(value, int | float):
+        kind, shown = "a number", str(value)
+    elif isinstance(value, str):
+        kind, shown = "text", f'"{value}"'
+        hidden = hidden or len(value) > _LONGEST_SHOWN or not value.isprintable()
+    else:
+        kind = shown = "a secret"
+    return f", given {kind if hidden or _WITH_PASSWORD.search(str(value)) else shown}"
 
 
 def _path(location: tuple[str | int, ...], tree: Tree, *, keep_last: bool) -> TreePath:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import re
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, model_validator
@@ -12,27 +11,18 @@ from pgstead.spec.alerts import Alerts
 from pgstead.spec.backup import Backup
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.libvirt import LibvirtPlatform
-from pgstead.spec.models import Location, Model, Problems, RolePassword, Secret, Text
+from pgstead.spec.models import Location, Model, Problems, RolePassword, Secret, Text, matching
 from pgstead.spec.openstack import OpenStackPlatform
 
 FORMAT = 1
 """The stack file format that this pgstead reads and writes."""
 
 _SCHEMES = ("sqlite:///", "postgresql://")
-_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?")
-_USER = re.compile(r"[a-z_][a-z0-9_-]{0,31}")
-
-
-def _stack_name(value: str) -> str:
-    if not _NAME.fullmatch(value):
-        raise ValueError("must be 1 to 40 lower-case letters, digits and inner hyphens")
-    return value
-
-
-def _user(value: str) -> str:
-    if not _USER.fullmatch(value):
-        raise ValueError("must be the name of a system user")
-    return value
+_NAME = matching(
+    r"[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?",
+    "must be 1 to 40 lower-case letters, digits and inner hyphens",
+)
+_USER = matching(r"[a-z_][a-z0-9_-]{0,31}", "must be the name of a system user")
 
 
 def _loopback(value: str) -> str:
@@ -84,7 +74,7 @@ class LocalPlatform(Model):
     """Whether the machines are other computers, each with its own system and packages."""
 
     kind: Literal["local"] = Field("local", description="This machine.")
-    user: Annotated[Text, AfterValidator(_user)] | None = Field(
+    user: Annotated[Text, _USER] | None = Field(
         None,
         description=(
             "System user that runs the servers. By default the one who runs pgstead, or"
@@ -227,7 +217,7 @@ class StackSettings(Model):
     """The top level of a stack file, without `cluster` and `modules`."""
 
     version: int = Field(FORMAT, description="Format of the stack file.")
-    name: Annotated[Text, AfterValidator(_stack_name)] = Field(
+    name: Annotated[Text, _NAME] = Field(
         description="Name of the stack: 1 to 40 lower-case letters, digits and hyphens."
     )
     platform: Platform = Field(default_factory=LocalPlatform, description="Where the machines run.")
@@ -290,8 +280,13 @@ def why_unshared(platform: Platform, state: State) -> str:
         return "state.url names another place; remove one of the two"
     if not platform.is_remote:
         return f"the platform {platform.kind} has no other computers; use state.url"
-    if (isinstance(platform, LibvirtPlatform) and platform.reach == "none") or (
-        isinstance(platform, OpenStackPlatform) and platform.delivery == "user_data"
-    ):
+    if is_unreachable(platform):
         return "pgstead has no access to the machines; use state.url"
     return ""
+
+
+def is_unreachable(platform: Platform) -> bool:
+    """Whether pgstead has no way into the machines."""
+    if isinstance(platform, OpenStackPlatform):
+        return platform.delivery == "user_data"
+    return isinstance(platform, LibvirtPlatform) and platform.reach == "none"

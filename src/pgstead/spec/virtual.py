@@ -3,27 +3,16 @@
 from __future__ import annotations
 
 import ipaddress
-import re
 from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from pgstead.spec.models import Model, Text
+from pgstead.spec.models import Model, Text, matching
 
-_USER = re.compile(r"[a-z_][a-z0-9_-]{0,31}")
-_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
-
-
-def _user(value: str) -> str:
-    if not _USER.fullmatch(value):
-        raise ValueError("must be the name of a user")
-    return value
-
-
-def _name(value: str) -> str:
-    if not _NAME.fullmatch(value):
-        raise ValueError("must be 1 to 64 letters, digits, dots, hyphens and underscores")
-    return value
+_USER = matching(r"[a-z_][a-z0-9_-]{0,31}", "must be the name of a user")
+_NAME = matching(
+    r"[A-Za-z0-9_.-]{1,64}", "must be 1 to 64 letters, digits, dots, hyphens and underscores"
+)
 
 
 def _address(value: str) -> str:
@@ -50,7 +39,7 @@ def _range(value: str) -> str:
     return value
 
 
-Name = Annotated[Text, AfterValidator(_name)]
+Name = Annotated[Text, _NAME]
 Address = Annotated[Text, AfterValidator(_address)]
 AddressRange = Annotated[Text, AfterValidator(_range)]
 """Two addresses, `a-b`: the first and the last one."""
@@ -59,7 +48,7 @@ AddressRange = Annotated[Text, AfterValidator(_range)]
 class FirstUser(Model):
     """The first user of machines that have none of their own."""
 
-    user: Annotated[Text, AfterValidator(_user)] = Field(
+    user: Annotated[Text, _USER] = Field(
         "ubuntu", description="Name of the user, who may become root without a password."
     )
     public_key: Text | None = Field(

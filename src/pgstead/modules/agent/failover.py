@@ -5,7 +5,7 @@ from __future__ import annotations
 from pgstead.machine import Package, Software, path
 from pgstead.membership import PatroniMember
 from pgstead.modules.agent.tasks import Site, Task
-from pgstead.modules.patroni_server.machine import FOLDER
+from pgstead.modules.patroni_server.machine import FOLDER, patroni_program
 from pgstead.modules.patroni_server.settings import is_strict, own_roles
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.timings.fast_failover import obstacle
@@ -24,17 +24,12 @@ def failover_task(site: Site) -> Task | None:
     agent = variables.agent_timings
     if obstacle(Settings(replication=patroni.replication(len(members)), agent=agent)):
         return None
-    packages = (Package("nftables"), Package("iproute2")) if variables.install_dependencies else ()
     role = next(role for role in own_roles(variables.postgres) if role.replication)
     replicator = {"user": role.name, "password": role.password}
     settings = {"stall": float(agent.stall), "replicator": replicator}
+    tools = Software(packages=(Package("nftables"), Package("iproute2")))
     return Task(
-        "failover",
-        "failover/watch.py",
-        settings,
-        Software(packages),
-        filters=True,
-        precedes_patroni=True,
+        "failover", "failover/watch.py", settings, tools, filters=True, precedes_patroni=True
     )
 
 
@@ -51,14 +46,8 @@ def succession_task(site: Site) -> Task | None:
 def readiness_task(site: Site) -> Task | None:
     if not isinstance(site.variables, PatroniServer) or site.context.facts.shares_kernel:
         return None
-    service = next(
-        service for service in site.machine.software.services if service.name == "patroni"
-    )
-    settings = {
-        "patroni": service.command[0],
-        "configuration": path(FOLDER),
-        "roster": roster(site),
-    }
+    program = patroni_program(site.machine)
+    settings = {"patroni": program, "configuration": path(FOLDER), "roster": roster(site)}
     return Task("readiness", "failover/readiness.py", settings)
 
 

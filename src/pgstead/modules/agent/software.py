@@ -108,7 +108,7 @@ def agent_software(site: Site) -> Software:
     is_early = any(one.precedes_patroni for one in tasks)
     reloaded = OnChange.RELOAD
     own = Software(
-        packages=(Package("python3"),) if site.variables.install_dependencies else (),
+        packages=(Package("python3"),),
         directories=(
             *folders(),
             # The settings steer what the agent does with its capability, so they are root's.

@@ -158,7 +158,7 @@ def backup_software(
     verbs = (*OWN_VERBS, "relay") if server.api else OWN_VERBS
     own_folders = [folder_for(name, folder) for name in repositories for folder in _FOLDERS]
     software = Software(
-        packages=tuple(map(Package, packages)) if install else (),
+        packages=tuple(map(Package, packages)),
         directories=(
             *folders(),
             Directory(HOME, mode=0o750, owner="postgres"),
@@ -286,8 +286,7 @@ def access(repository: Repository | None) -> dict[str, str]:
     if repository and repository.sftp:
         texts = ssh.sftp_texts(repository.sftp, "")
         files = {"sftp-private-key-file": texts[ssh.KEY], "sftp-known-host": texts[ssh.HOSTS]}
-        options = (one for one in _sftp(repository.sftp) if one[0].startswith(("type", "sftp-")))
-        return dict(options) | files
+        return dict(_sftp(repository.sftp)) | files
     return {}
 
 

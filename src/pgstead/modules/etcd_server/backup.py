@@ -14,6 +14,7 @@ from pgstead.modules.backups import sftp as ssh
 from pgstead.modules.backups.bucket import address, curl_files, listing
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.etcd_server.machine import DATA, TLS
+from pgstead.modules.parts.certificates import tls_paths
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script
 from pgstead.modules.parts.software import combine, secret_file
 from pgstead.spec.backup import MINUTE, repository_key, seconds
@@ -35,9 +36,7 @@ def named_for(repository: str, name: str) -> str:
     return f"{name}-{SECOND}" if repository == SECOND else name
 
 
-def snapshot_software(
-    context: Context, member: EtcdMember, access: EtcdAccess | None, *, install: bool
-) -> Software:
+def snapshot_software(context: Context, member: EtcdMember, access: EtcdAccess | None) -> Software:
     """Everything for snapshots of that member's cluster, whose users are those of `access`."""
     assert context.backups is not None  # noqa: S101 - the caller looked
     login, repositories = administrator(access), context.backups.of_each_repository()
@@ -46,7 +45,7 @@ def snapshot_software(
     packages += ["curl"] if any(settings.s3 for settings in kinds) else []
     packages += ["openssh-client"] if any(settings.sftp for settings in kinds) else []
     shared = Software(
-        packages=tuple(map(Package, packages)) if install else (),
+        packages=tuple(map(Package, packages)),
         directories=folders(),
         files=(
             _secret("passphrase", f"{context.materials.password('backup')}\n"),
@@ -88,9 +87,7 @@ def _for_repository(
                 login=path(f"{CONFIGURATION}/login") if has_login else None,
                 control=member.control,
                 endpoint=f"https://{host_port(member.address, member.client_port)}",
-                ca=path(f"{TLS}/ca.crt"),
-                certificate=path(f"{TLS}/server.crt"),
-                key=path(f"{TLS}/server.key"),
+                **tls_paths(TLS),
                 keep=seconds(settings.keep),
                 minutes=seconds(settings.incremental) // MINUTE,
                 pause=PAUSE,

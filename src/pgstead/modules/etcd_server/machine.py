@@ -35,7 +35,13 @@ from pgstead.modules.base import Context
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.logs.fluentbit import fluentbit_software
 from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
-from pgstead.modules.parts.certificates import issue, lifetime_cautions, operator, tls_files
+from pgstead.modules.parts.certificates import (
+    issue,
+    lifetime_cautions,
+    operator,
+    server_files,
+    tls_paths,
+)
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.downloads import (
     Archive,
@@ -120,7 +126,13 @@ def _server_pair(variables: EtcdServer, context: Context, address: str) -> KeyPa
 
 
 def _etcd(variables: EtcdServer, context: Context, address: str, pair: KeyPair) -> Software:
-    programs = _programs(variables, context)
+    service = Service(
+        name="etcd",
+        command=(_program(variables, context, "etcd"), "--config-file", path(CONFIGURATION)),
+        user="etcd",
+        ready=Probe(ETCD_PORT),
+        stagger=STAGGER,
+    )
     own = Software(
         users=(User("etcd"),),
         directories=(
@@ -140,42 +152,39 @@ def _etcd(variables: EtcdServer, context: Context, address: str, pair: KeyPair) 
             ),
             *_certificates(pair),
         ),
-        services=(_service(_program(variables, context, "etcd")),),
+        services=(service,),
     )
-    return combine(programs, own)
+    return combine(_programs(variables, context), own)
 
 
 def _certificates(pair: KeyPair) -> tuple[File, ...]:
     """Certificates reload by themselves, at each handshake; a new CA needs a restart."""
-    own = {"server.crt": pair.certificate, "server.key": pair.key}
-    (ca,) = tls_files(TLS, {"ca.crt": pair.ca}, owner="etcd", service="etcd")
-    restarted = replace(ca, on_change=OnChange.RESTART)
-    return (restarted, *tls_files(TLS, own, owner="etcd", service=None))
+    ca, *own = server_files(TLS, pair, owner="etcd", service=None)
+    return replace(ca, on_change=OnChange.RESTART, service="etcd"), *own
 
 
-def _fetched(variables: EtcdServer, context: Context) -> Archive | None:
+def _archive(variables: EtcdServer, context: Context) -> Archive | None:
     """The archive with the programs, if one is wanted and machines install their own."""
-    fetches = variables.install_dependencies and not context.facts.shares_kernel
-    return _archive(variables) if fetches else None
+    if context.facts.shares_kernel or not variables.install_dependencies:
+        return None
+    if variables.etcd_download is not None:
+        return pinned(variables.etcd_download)
+    return None if variables.etcd_version is None else etcd_release(variables.etcd_version)
 
 
 def _programs(variables: EtcdServer, context: Context) -> Software:
     """Install etcd and etcdctl from packages or an archive."""
-    archive = _fetched(variables, context)
-    if archive is not None:
-        return download_software(archive, "etcd", _names(_version(variables, context)))
-    names = ("etcd-server", "etcd-client") if variables.install_dependencies else ()
-    return Software(packages=tuple(map(Package, names)))
-
-
-def _names(version: str | None) -> tuple[str, ...]:
-    """The programs of a release; since 3.6 snapshots are restored by one of their own."""
-    both = ("etcd", "etcdctl")
-    return (*both, "etcdutl") if version and numbers(version) >= (3, 6) else both
+    archive = _archive(variables, context)
+    if archive is None:
+        return Software(packages=(Package("etcd-server"), Package("etcd-client")))
+    names: tuple[str, ...] = ("etcd", "etcdctl")
+    if numbers(_version(variables, context) or "") >= (3, 6):
+        names += ("etcdutl",)  # restores snapshots since then
+    return download_software(archive, "etcd", names)
 
 
 def _program(variables: EtcdServer, context: Context, name: str) -> str:
-    archive = _fetched(variables, context)
+    archive = _archive(variables, context)
     return binary(name) if archive is None else downloaded(archive, "etcd", name)
 
 
@@ -183,25 +192,8 @@ def _version(variables: EtcdServer, context: Context) -> str | None:
     """The version that will run; None if it depends on the machine's packages."""
     if context.facts.shares_kernel:
         return context.facts.versions.get("etcd")
-    archive = _archive(variables) if variables.install_dependencies else None
+    archive = _archive(variables, context)
     return None if archive is None else archive.url.rpartition("/download/")[2]
-
-
-def _archive(variables: EtcdServer) -> Archive | None:
-    if variables.etcd_download is not None:
-        return pinned(variables.etcd_download)
-    version = variables.etcd_version
-    return None if version is None else etcd_release(version)
-
-
-def _service(program: str) -> Service:
-    return Service(
-        name="etcd",
-        command=(program, "--config-file", path(CONFIGURATION)),
-        user="etcd",
-        ready=Probe(ETCD_PORT),
-        stagger=STAGGER,
-    )
 
 
 def _configuration(variables: EtcdServer, context: Context, address: str) -> str:
@@ -227,11 +219,7 @@ def _configuration(variables: EtcdServer, context: Context, address: str) -> str
         # pgstead uses this gateway to set up users, and to replace members.
         gateway=variables.etcd.grpc_gateway_enabled
         or cluster.initial_token in context.etcd_managed,
-        tls={
-            "ca": path(f"{TLS}/ca.crt"),
-            "certificate": path(f"{TLS}/server.crt"),
-            "key": path(f"{TLS}/server.key"),
-        },
+        tls=tls_paths(TLS),
         bootstrap_only=BOOTSTRAP_ONLY,
     )
 

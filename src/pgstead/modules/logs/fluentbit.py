@@ -160,7 +160,7 @@ def fluentbit_software(
             ),
             files=_files(variables, machine, (logs, exporter), dynamic=dynamic.enabled),
         ),
-        dynamic_software(context, dynamic, install=install),
+        dynamic_software(context, dynamic),
         Software(services=(_service(),)),
     )
 

@@ -186,17 +186,12 @@ class DynamicConfiguration(Model):
         """These settings, or those from the older variables if they are used."""
         if self.enabled or not store.enabled:
             return self
-        etcd = EtcdConfiguration.model_construct(
-            **{name: getattr(store, name) for name in EtcdConfiguration.model_fields}
-        )
         return DynamicConfiguration.model_construct(
-            enabled=True, source="etcd", etcd=etcd, git=Git()
+            enabled=True, source="etcd", etcd=store, git=Git()
         )
 
 
-def dynamic_software(
-    context: Context, variables: DynamicConfiguration, *, install: bool
-) -> Software:
+def dynamic_software(context: Context, variables: DynamicConfiguration) -> Software:
     """The service that fetches the configuration, if it is enabled."""
     if not variables.enabled:
         return Software()
@@ -205,7 +200,7 @@ def dynamic_software(
     program = ("/usr/bin/python3", path(place), path(SETTINGS))
     files = installed_program(context, place, "logs/fluentbit_updater.py", service=NAME)
     return Software(
-        packages=tuple(Package(name) for name in packages) if install else (),
+        packages=tuple(map(Package, packages)),
         directories=(
             *folders(),
             Directory(SOURCE, mode=0o700),

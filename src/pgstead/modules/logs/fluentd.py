@@ -7,7 +7,7 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from pgstead.machine import Directory, File, Service, Software, path, unit_of
+from pgstead.machine import Directory, File, Software, path, unit_of
 from pgstead.modules.base import Context
 from pgstead.modules.logs.forward import (
     FieldNames,
@@ -80,6 +80,8 @@ def fluentd_software(
     """Install and configure fluentd, for the logs of `service` and the node exporter."""
     if not variables.enabled or not context.facts.alone:
         return Software()
+    # Fluentd runs as root, to read the journal; it listens on no port.
+    command = (path(PROGRAM), "--config", path(FILE), "--no-supervisor")
     owned = Software(
         directories=(Directory(FOLDER, mode=0o755), Directory(POSITIONS, mode=0o700)),
         files=(
@@ -88,7 +90,8 @@ def fluentd_software(
                 FOLDER, {"forward-ca.crt": variables.forward.ca_cert}, owner="root", service=NAME
             ),
         ),
-        services=(_service(),),
+        # A custom buffer in memory holds up to 512 MiB by default.
+        services=(log_service(NAME, command, memory=1024, stop_seconds=30),),
     )
     return combine(installation(NAME, PROGRAM, PACKAGES) if install else Software(), owned)
 
@@ -112,13 +115,6 @@ def _configuration(variables: Fluentd, machine: str, service: str) -> File:
         buffer=variables.buffer.custom_value.strip() if variables.buffer.customized else "",
     )
     return secret_file(FILE, text, service=NAME)
-
-
-def _service() -> Service:
-    """Fluentd runs as root, to read the journal; it listens on no port."""
-    command = (path(PROGRAM), "--config", path(FILE), "--no-supervisor")
-    # A custom buffer in memory holds up to 512 MiB by default.
-    return log_service(NAME, command, memory=1024, stop_seconds=30)
 
 
 def quoted(value: object) -> str:

@@ -12,7 +12,7 @@ from pydantic import AfterValidator, Field
 from pgstead.certificates import Authority, CertificateRequest, KeyKind, KeyPair
 from pgstead.certificates.types import LIFETIME_HOURS, RESERVE_HOURS
 from pgstead.errors import SpecError
-from pgstead.machine import File, OnChange
+from pgstead.machine import File, OnChange, path
 from pgstead.membership import TlsClient
 from pgstead.modules.base import Context
 from pgstead.modules.parts.model import Hours, reveal
@@ -162,6 +162,20 @@ def tls_files(
         )
         for name, text in texts.items()
     )
+
+
+def server_files(
+    folder: str, pair: KeyPair, *, owner: str, service: str | None
+) -> tuple[File, ...]:
+    """A server's certificate, its key and its authority as files in a folder."""
+    texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
+    return tls_files(folder, texts, owner=owner, service=service)
+
+
+def tls_paths(folder: str) -> dict[str, str]:
+    """The paths of `server_files`, for a template."""
+    names = {"ca": "ca.crt", "certificate": "server.crt", "key": "server.key"}
+    return {key: path(f"{folder}/{name}") for key, name in names.items()}
 
 
 def lifetime_cautions(variables: Issuing) -> Iterator[str]:

@@ -29,35 +29,30 @@ def common_software(variables: MachineVariables, context: Context, address: str)
     """Time synchronisation by chrony, and metrics by Prometheus' node exporter."""
     if context.facts.shares_host:  # whoever set the host up sees to both
         return Software()
-    install = variables.install_dependencies
-    return combine(
-        _chrony(variables.chrony, install=install),
-        _node_exporter(variables.node_exporter, context, address, install=install),
-    )
+    exporter = _node_exporter(variables.node_exporter, context, address)
+    return combine(_chrony(variables.chrony), exporter)
 
 
-def _chrony(variables: Chrony, *, install: bool) -> Software:
+def _chrony(variables: Chrony) -> Software:
     if not variables.enabled:
         return Software()
     text = render("pgstead.modules.parts", "chrony.conf.j2", chrony=variables)
     command = (binary("chronyd"), "-d", "-f", path(CHRONY_CONF))
     return Software(
-        packages=(Package("chrony"),) if install else (),
+        packages=(Package("chrony"),),
         directories=(Directory("/etc/chrony", mode=0o755),),
         files=(File(CHRONY_CONF, text, mode=0o644, on_change=OnChange.RESTART, service="chrony"),),
         services=(Service("chrony", command, guest_only=True),),
     )
 
 
-def _node_exporter(
-    variables: NodeExporter, context: Context, address: str, *, install: bool
-) -> Software:
+def _node_exporter(variables: NodeExporter, context: Context, address: str) -> Software:
     if not variables.enabled or context.facts.shares_kernel:
         return Software()
     command = (binary(NODE_EXPORTER), f"--web.listen-address={address}:{variables.port}")
     user, port = "prometheus", variables.port
     return Software(
-        packages=(Package(NODE_EXPORTER),) if install else (),
+        packages=(Package(NODE_EXPORTER),),
         users=(User(user),),
         services=(
             Service(NODE_EXPORTER, command, user=user, stop_seconds=10, port=port, guest_only=True),

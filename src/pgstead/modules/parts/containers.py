@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, Field, SecretStr, model_validator
+from pydantic import Field, SecretStr, model_validator
 
 from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, OnChange, Package, Software, path
@@ -18,6 +18,7 @@ from pgstead.modules.parts.model import MaybeLine, problem, reveal
 from pgstead.modules.parts.scripts import DONE, call, folders, script
 from pgstead.modules.parts.software import secret_file
 from pgstead.spec import Line, Model, Secret
+from pgstead.spec.models import matching
 
 # If the kernel has AppArmor, docker needs its programs to start a container.
 PACKAGES = {"podman": ("podman",), "docker": ("docker.io", "apparmor")}
@@ -44,13 +45,8 @@ READY_SECONDS = 300.0
 Runtime = Literal["podman", "docker"]
 
 
-def _image(text: str) -> str:
-    if not re.fullmatch(r"[A-Za-z0-9][\w./:@-]*", text):
-        raise ValueError("must be an image such as postgres:16 or registry.local/postgres:16")
-    return text
-
-
-Image = Annotated[str, AfterValidator(_image)]
+_AN_IMAGE = "must be an image such as postgres:16 or registry.local/postgres:16"
+Image = Annotated[str, matching(r"[A-Za-z0-9][\w./:@-]*", _AN_IMAGE)]
 """A reference to a container image."""
 
 
@@ -139,13 +135,9 @@ class Container:
 
 
 def container_software(
-    container: Container,
-    *,
-    install: bool,
-    template: str = "containers/container.sh.j2",
-    **values: object,
+    container: Container, *, template: str = "containers/container.sh.j2", **values: object
 ) -> Software:
-    """Runtime, credentials, and the script that pulls and runs the image (`run_in`)."""
+    """Runtime, credentials, and the script that pulls and runs the image (`container_command`)."""
     # Named by the image: a new one is pulled while the old one still runs.
     image = hashlib.sha256(container.image.encode()).hexdigest()[:12]
     pulled = f"{DONE}/{container.name}-image-{image}"
@@ -165,21 +157,20 @@ def container_software(
         **values,
     )
     return Software(
-        packages=tuple(map(Package, PACKAGES[container.runtime])) if install else (),
+        packages=tuple(map(Package, PACKAGES[container.runtime])),
         directories=(*folders(), Directory(FOLDER, mode=0o700)),
-        files=(*_credentials(container), *_authority(container), file),
-        setup=(Command("pull", call(_script(container.name), "pull"), creates=pulled),),
+        files=(*_registry_files(container), file),
+        setup=(Command("pull", container_command(container.name, "pull"), creates=pulled),),
     )
 
 
-def run_in(name: str, *words: str) -> tuple[str, ...]:
-    """The command line that runs those words in the container of that name."""
-    return call(_script(name), "run", *words)
+def container_command(name: str, verb: str, *arguments: str) -> tuple[str, ...]:
+    """The command line for the script of that container.
 
-
-def afterwards(name: str) -> tuple[str, ...]:
-    """The command line that removes what is left of that container after its service has ended."""
-    return call(_script(name), "end")
+    `run` runs the arguments in it. `initialize` has the image create its data, as at its first
+    start. `end` removes what is left of the container after its service has ended.
+    """
+    return call(_script(name), verb, *arguments)
 
 
 def require_encrypted(runtime: Runtime, registry: ContainerRegistry) -> None:
@@ -198,30 +189,18 @@ def registry_cautions(registry: ContainerRegistry) -> Iterator[str]:
         )
 
 
-def first_start(name: str) -> tuple[str, ...]:
-    """The command line that has the image create its data, as at its first start."""
-    return call(_script(name), "initialize")
-
-
 def _script(name: str) -> str:
     return f"{name}-container"
 
 
-def _credentials(container: Container) -> tuple[File, ...]:
+def _registry_files(container: Container) -> Iterator[File]:
+    """They are only read when an image is pulled, so that a change disturbs nothing."""
     registry = container.registry
-    if registry.login is None:
-        return ()
-    places = (HUB, HUB_LOGIN) if registry.host in HUBS else (registry.host,)
-    auths = {place: {"auth": reveal(registry.login)} for place in places}
-    text = json.dumps({"auths": auths}, indent=2) + "\n"
-    # Only read when an image is pulled, so that a change disturbs nothing.
-    return (secret_file(CREDENTIALS, text),)
-
-
-def _authority(container: Container) -> tuple[File, ...]:
-    registry = container.registry
-    if not registry.ca_certificate:
-        return ()
-    place = f"{AUTHORITIES[container.runtime]}/{registry.host}/ca.crt"
-    text = registry.ca_certificate.rstrip() + "\n"
-    return (File(place, text, mode=0o644, on_change=OnChange.RELOAD),)
+    if registry.login is not None:
+        places = (HUB, HUB_LOGIN) if registry.host in HUBS else (registry.host,)
+        auths = {place: {"auth": reveal(registry.login)} for place in places}
+        yield secret_file(CREDENTIALS, json.dumps({"auths": auths}, indent=2) + "\n")
+    if registry.ca_certificate:
+        place = f"{AUTHORITIES[container.runtime]}/{registry.host}/ca.crt"
+        text = registry.ca_certificate.rstrip() + "\n"
+        yield File(place, text, mode=0o644, on_change=OnChange.RELOAD)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from functools import partial
 
 from pgstead.membership import Database, Grant, PostgresAccess, Role, Slot
 from pgstead.modules.base import Context
@@ -31,7 +30,7 @@ def with_declared(
     """
     there = {role.name: role for role in access.roles}
     for name, role in roles.items():
-        there[name] = _role(name, role, there.get(name), partial(_password, context, owner))
+        there[name] = _role(name, role, there.get(name), context, owner)
     held = {database.name: database for database in access.databases}
     for name, database in databases.items():
         before = held.get(name)
@@ -78,12 +77,10 @@ def _password(context: Context, owner: str, role: str, generation: int) -> str:
     return context.materials.password(name, generation=generation)
 
 
-def _role(
-    name: str, role: DeclaredRole, before: Role | None, password: Callable[[str, int], str]
-) -> Role:
+def _role(name: str, role: DeclaredRole, before: Role | None, context: Context, owner: str) -> Role:
     word = reveal(role.password) or (before.password if before else "")
     if not word and role.login and not role.drop:
-        word = password(name, role.generation)
+        word = _password(context, owner, name, role.generation)
     return Role(
         name,
         word,

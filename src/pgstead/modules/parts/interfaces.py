@@ -17,7 +17,6 @@ from pydantic import BeforeValidator, Field, model_validator
 from pgstead.machine import Nic, Port
 from pgstead.modules.parts.cloud import CloudServer
 from pgstead.modules.parts.model import (
-    Address,
     AnyAddress,
     Blank,
     Mac,
@@ -27,6 +26,7 @@ from pgstead.modules.parts.model import (
     problem,
 )
 from pgstead.spec import Line, Model
+from pgstead.spec.virtual import Address
 
 LISTS = ("libvirt_network", "libvirt_networks", "macvtap_interfaces")
 """The variables that are lists of interfaces; services bind to the first one of the first list."""

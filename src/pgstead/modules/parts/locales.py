@@ -117,18 +117,18 @@ def _require(context: Context, name: str, major: str | None, variable: TreePath)
         )
 
 
-def locale_software(context: Context, locale: Locale, note: str, *, install: bool) -> Software:
+def locale_software(context: Context, locale: Locale, note: str) -> Software:
     """The note of the locale; on virtual machines also the locale itself, if it is missing."""
     if locale.name == PLAIN:
         return Software()  # the default of older versions of pgstead
     notes = Software(files=(File(note, f"{locale.name}\n", 0o644, on_change=OnChange.CREATE_ONLY),))
     if context.facts.shares_kernel or locale.name.startswith((ICU, DEFAULT)):
         return notes
-    made = _made(locale.name, "make-locale", install=install)
+    made = _made(locale.name, "make-locale")
     return replace(made, files=(*notes.files, *made.files))
 
 
-def _made(locale: str, name: str, *, install: bool, running: bool = False) -> Software:
+def _made(locale: str, name: str, *, running: bool = False) -> Software:
     """A script that makes one of the system's locales, also for a server that is `running`."""
     done = f"{DONE}/locale-{locale}"
     plain = locale.replace(".UTF-8", "")
@@ -142,7 +142,7 @@ def _made(locale: str, name: str, *, install: bool, running: bool = False) -> So
     )
     trial = ("env", f"LC_ALL={locale}", "python3", "-ISc", _USE_LOCALE)
     return Software(
-        packages=(Package("locales"),) if install else (),
+        packages=(Package("locales"),),
         directories=folders(),
         files=(file,),
         setup=(replace(step(name, creates=done), ahead=True, trial=trial),),
@@ -155,7 +155,6 @@ def locales_of_databases(
     data: Data,
     major: str | None,
     *,
-    install: bool,
     variable: TreePath = ("databases",),
 ) -> Software:
     """The locales that single databases have besides the server's; they are kept with it.
@@ -175,6 +174,4 @@ def locales_of_databases(
             wanted[database.locale] = None
     if context.facts.shares_kernel:
         return Software()
-    return combine(
-        *(_made(one, f"make-locale-{one}", install=install, running=True) for one in wanted)
-    )
+    return combine(*(_made(name, f"make-locale-{name}", running=True) for name in wanted))

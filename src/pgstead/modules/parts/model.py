@@ -10,6 +10,8 @@ from typing import Annotated, TypeVar
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
 from pgstead.spec import Line, Problems
+from pgstead.spec.models import matching
+from pgstead.spec.virtual import Address
 
 Item = TypeVar("Item")
 
@@ -24,24 +26,11 @@ def problem(words: str, *path: str) -> Problems:
     return Problems([(path, words)])
 
 
-def _address(text: str) -> str:
-    try:
-        return str(ipaddress.IPv4Address(text))
-    except ValueError:
-        raise ValueError("must be an IPv4 address such as 192.168.1.10") from None
-
-
 def _any_address(text: str) -> str:
     try:
         return str(ipaddress.ip_address(text))
     except ValueError:
         raise ValueError("must be an IPv4 address such as 192.168.1.10, or one of IPv6") from None
-
-
-def _host_name(text: str) -> str:
-    if not re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)", text):
-        raise ValueError("must be a host name: letters, digits and inner hyphens, at most 63")
-    return text
 
 
 def _blank(value: object) -> object:
@@ -58,9 +47,6 @@ def _mac(text: str) -> str:
     return ":".join(octets)
 
 
-Address = Annotated[str, AfterValidator(_address)]
-"""An IPv4 address."""
-
 AnyAddress = Annotated[str, AfterValidator(_any_address)]
 """An IPv4 or IPv6 address."""
 
@@ -73,7 +59,8 @@ MaybeAddress = Annotated[Address | None, Blank]
 Mac = Annotated[Annotated[str, AfterValidator(_mac)] | None, Blank]
 """A MAC address in lower case; an empty text is none."""
 
-HostName = Annotated[str, AfterValidator(_host_name)]
+_A_HOST_NAME = "must be a host name: letters, digits and inner hyphens, at most 63"
+HostName = Annotated[str, matching(r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)", _A_HOST_NAME)]
 """The name of a machine or of a cluster's member."""
 
 MaybeLine = Annotated[Line | None, Blank]

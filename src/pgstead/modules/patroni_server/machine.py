@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from pgstead import agent
 from pgstead.agent.handover.hooks import PROMOTE_HOOK, STOP_HOOK
@@ -75,7 +76,6 @@ from pgstead.modules.patroni_server.settings import (
     is_logical,
     is_strict,
     own_roles,
-    shared,
 )
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
@@ -83,8 +83,6 @@ from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
-
-__all__ = ["OUTPUTS", "cautions", "machine", "shared"]
 
 FOLDER = "/etc/patroni"
 """Patroni reads all of its *.yml files, in the alphabet's order, as one configuration."""
@@ -123,36 +121,25 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     Raises `MissingSoftware` for a version of Patroni or PostgreSQL that cannot be used.
     """
     _require_patroni(context)
-    names = (parameter.key for parameter in variables.postgres.params)
-    check_parameters(context, names, ("postgres", "params"))
+    postgres, server = variables.postgres, _server(variables)
+    check_parameters(context, postgres.given_parameters, ("postgres", "params"))
     address = context.materials.address(variables.name, variables.wanted_ip)
-    tls = credentials(variables, context, address)
-    owner = f"patroni.{variables.patroni.scope}"
-    data = Data(owner, variables.name, DATA)
-    major = installed_major(context, variables.postgres.version, data)
+    tls, data = credentials(variables, context, address), data_of(variables)
+    major = installed_major(context, postgres.version, data)
     place = ("postgres", "locale")
-    locale = chosen_locale(
-        context, variables.postgres.locale, data, major.runs, LOCALE, variable=place
-    )
-    fallback, peer = variables.postgres.upgrade.seconds, context.facts.peer_address(address)
+    locale = chosen_locale(context, postgres.locale, data, major.runs, LOCALE, variable=place)
+    fallback, peer = postgres.upgrade.seconds, context.facts.peer_address(address)
     venv = None
     if _has_venv(variables, context):
-        venv = chosen_venv(context, variables.patroni_version, owner, variables.name)
+        venv = chosen_venv(context, variables.patroni_version, data.owner, variables.name)
     software = combine(
         _packages(variables, context, major, venv),
-        locale_software(context, locale, LOCALE, install=variables.install_dependencies),
+        locale_software(context, locale, LOCALE),
         locales_of_databases(
-            context,
-            variables.postgres.databases,
-            data,
-            major.runs,
-            install=variables.install_dependencies,
-            variable=("postgres", "databases"),
+            context, postgres.databases, data, major.runs, variable=("postgres", "databases")
         ),
         # Files are written in this order, so each program is there before a file names it.
-        _before_discard(context),
-        _pre_promote(variables, context),
-        _handover(context),
+        Software(directories=folders(), files=tuple(_hooks(variables, context))),
         _no_delay(context),
         _first_copy(context),
         Software(
@@ -163,22 +150,17 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _never_leading(variables),
-        way_back_software(context, _server(variables)) if fallback else Software(),
+        way_back_software(context, server) if fallback else Software(),
         backup_software(
             context,
-            _server(variables, _own_api(peer, tls) if context.other_site else ()),
+            replace(server, api=_own_api(peer, tls)) if context.other_site else server,
             install=variables.install_dependencies,
             source=variables.package_source,
             major=major.runs,
         ),
-        monitoring_software(
-            context,
-            _server(variables),
-            peer,
-            serve=variables.metrics,
-            clients=tls.clients,
-            install=variables.install_dependencies,
-        ),
+        monitoring_software(context, server, peer, tls.clients)
+        if variables.metrics
+        else Software(),
         common_software(variables, context, address),
         fluentbit_software(
             variables.fluentbit,
@@ -215,9 +197,19 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     )
 
 
-def _server(variables: PatroniServer, api: tuple[str, ...] = ()) -> Server:
+def data_of(variables: PatroniServer) -> Data:
+    return Data(f"patroni.{variables.patroni.scope}", variables.name, DATA)
+
+
+def patroni_program(member: Machine) -> str:
+    """The path of Patroni on a member's machine."""
+    services = member.software.services
+    return next(service.command[0] for service in services if service.name == "patroni")
+
+
+def _server(variables: PatroniServer) -> Server:
     role = own_roles(variables.postgres)[0]
-    return Server(variables.patroni.scope, DATA, SOCKETS, role.name, role.password, TLS, api)
+    return Server(variables.patroni.scope, DATA, SOCKETS, role.name, role.password, TLS)
 
 
 def _require_patroni(context: Context) -> None:
@@ -241,21 +233,12 @@ def _packages(
 ) -> Software:
     patroni = Package("patroni", version=variables.patroni_version, service="patroni")
     postgres = variables.postgres
-    extensions = extension_packages(
-        context,
-        wanted_extensions(postgres.extensions, postgres.databases, ("postgres",)),
-        major.runs,
-    )
-    return combine(
-        postgresql_packages(
-            context,
-            variables.package_source,
-            *((major.package,) if venv else (major.package, patroni)),
-            *extensions,
-            install=variables.install_dependencies,
-        ),
-        _venv(venv) if venv else Software(),
-    )
+    extensions = wanted_extensions(postgres.extensions, postgres.databases, ("postgres",))
+    packages = [major.package] if venv else [major.package, patroni]
+    packages += extension_packages(context, extensions, major.runs)
+    source, install = variables.package_source, variables.install_dependencies
+    software = postgresql_packages(context, source, *packages, install=install)
+    return combine(software, _venv(venv)) if venv else software
 
 
 def _has_venv(variables: PatroniServer, context: Context) -> bool:
@@ -295,33 +278,29 @@ def _venv(venv: Venv) -> Software:
     )
 
 
-def _has_site(context: Context) -> bool:
-    return bool(context.other_site and context.other_site.stack_id)
-
-
 def _has_pre_promote(variables: PatroniServer, context: Context) -> bool:
-    return is_strict(variables.patroni) or _has_site(context) or is_logical(variables.postgres)
+    has_site = bool(context.other_site and context.other_site.stack_id)
+    return is_strict(variables.patroni) or has_site or is_logical(variables.postgres)
 
 
-def _pre_promote(variables: PatroniServer, context: Context) -> Software:
-    if not _has_pre_promote(variables, context):
-        return Software()
-    files = installed_program(context, PRE_PROMOTE, "patroni/pre_promote.py")
-    return Software(directories=folders(), files=files)
-
-
-def _handover(context: Context) -> Software:
-    """Nothing could start it on a machine that pgstead cannot reach."""
-    if context.unreachable:
-        return Software()
-    program = f"{HANDOVER}.py"
-    text = f'#!/bin/sh\nset -eu\nexec {_hook(context, program)} "$@"\n'
-    files = (
-        *installed_program(context, program, "handover/main.py"),
-        *installed_program(context, RELAY, "handover/relay.py"),
-        File(HANDOVER, text, mode=0o755, on_change=OnChange.RELOAD),
+def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
+    """The programs that Patroni runs, and the handover that answers some of them."""
+    yield from installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
+    rewind = shlex.quote(f"{directory_of('postgresql')}/pg_rewind")
+    # Patroni often runs `pg_rewind --help`, which must stay quick.
+    text = (
+        f'#!/bin/sh\nset -eu\n[ $# != 1 ] || exec {rewind} "$1"\n'
+        f'exec {_hook(context, BEFORE_DISCARD, "rewind")} {rewind} "$@"\n'
     )
-    return Software(directories=folders(), files=files)
+    yield File(REWIND, text, mode=0o755, on_change=OnChange.RELOAD)
+    if _has_pre_promote(variables, context):
+        yield from installed_program(context, PRE_PROMOTE, "patroni/pre_promote.py")
+    if not context.unreachable:  # nothing could start a handover there
+        program = f"{HANDOVER}.py"
+        yield from installed_program(context, program, "handover/main.py")
+        yield from installed_program(context, RELAY, "handover/relay.py")
+        text = f'#!/bin/sh\nset -eu\nexec {_hook(context, program)} "$@"\n'
+        yield File(HANDOVER, text, mode=0o755, on_change=OnChange.RELOAD)
 
 
 def _no_delay(context: Context) -> Software:
@@ -346,18 +325,6 @@ def _relayed(context: Context, socket: str, otherwise: str = "") -> str:
         return otherwise
     relay = (python(context.facts), "-IS", path(RELAY), path(f"{SOCKETS}/{socket}"))
     return f"{shlex.join(('/bin/sh', '-c', _RELAYED, *relay))} {otherwise}".rstrip()
-
-
-def _before_discard(context: Context) -> Software:
-    """Patroni often runs `pg_rewind --help`, which must stay quick."""
-    files = installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
-    program = shlex.quote(f"{directory_of('postgresql')}/pg_rewind")
-    text = (
-        f'#!/bin/sh\nset -eu\n[ $# != 1 ] || exec {program} "$1"\n'
-        f'exec {_hook(context, BEFORE_DISCARD, "rewind")} {program} "$@"\n'
-    )
-    rewind = File(REWIND, text, mode=0o755, on_change=OnChange.RELOAD)
-    return Software(directories=folders(), files=(*files, rewind))
 
 
 def _hook(context: Context, program: str, *words: str) -> str:
@@ -655,8 +622,8 @@ def _replication(patroni: Patroni) -> Iterator[str]:
 
 
 def _weak_commits(variables: PatroniServer) -> Iterator[str]:
-    given = {param.key.lower(): str(param.value).lower() for param in variables.postgres.params}
-    if is_strict(variables.patroni) and given.get("synchronous_commit") == "remote_write":
+    level = str(variables.postgres.given_parameters.get("synchronous_commit")).lower()
+    if is_strict(variables.patroni) and level == "remote_write":
         yield (
             "synchronous_commit is remote_write: a commit does not wait for a standby's disk, so"
             " it may be lost if that standby loses power and the leader fails."

@@ -160,7 +160,7 @@ def _election(settings: Synchronous) -> dict[str, Any]:
 
 
 def _parameters(postgres: Postgres) -> dict[str, object]:
-    given: dict[str, object] = {one.key.lower(): one.value for one in postgres.params}
+    given = postgres.given_parameters
     if postgres.slots:
         given.setdefault("wal_level", "logical")
     if postgres.upgrade.fallback:

@@ -28,7 +28,7 @@ _UNITS = {"tcp_keepalives_idle": "s", "tcp_keepalives_interval": "s"}
 
 def server_timings(postgres: Postgres) -> Server:
     """Those that are given, and PostgreSQL's defaults for the others."""
-    given = {one.key.lower(): one.value for one in postgres.params}
+    given = postgres.given_parameters
     found = {name: _parameter(name, given.get(name)) for name in _DEFAULTS}
     return Server(
         keepalives_idle=found["tcp_keepalives_idle"],

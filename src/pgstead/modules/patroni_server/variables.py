@@ -5,6 +5,7 @@ Where that has no default, it is the one of its example.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Literal, Self
 
 from pydantic import BeforeValidator, Field, ValidationInfo, model_validator
@@ -208,6 +209,20 @@ class Postgres(Model):
     def is_tuned(self) -> bool:
         """Whether its settings are sized (`modules.tuning`)."""
         return self.tuning not in (None, "off", IF_NEW)
+
+    @property
+    def given_parameters(self) -> dict[str, object]:
+        """`params` by their names in lower case."""
+        return {parameter.key.lower(): parameter.value for parameter in self.params}
+
+    def params_with(self, values: Mapping[str, str]) -> tuple[Parameter, ...]:
+        """`params` with these values. New ones come last, so that the others keep their places."""
+        new = dict(values)
+        own = [
+            parameter.model_copy(update={"value": new.pop(parameter.key.lower(), parameter.value)})
+            for parameter in self.params
+        ]
+        return (*own, *(Parameter(key=name, value=value) for name, value in new.items()))
 
     @model_validator(mode="after")
     def _names_are_free(self) -> Self:

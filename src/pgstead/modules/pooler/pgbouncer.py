@@ -29,7 +29,7 @@ from pgstead.machine import (
 )
 from pgstead.membership import PAUSE_SECONDS, POOLER
 from pgstead.modules.base import Context
-from pgstead.modules.parts.certificates import tls_files
+from pgstead.modules.parts.certificates import server_files
 from pgstead.modules.parts.hba import ANYWHERE
 from pgstead.modules.parts.postgresql import from_postgresql
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
@@ -102,7 +102,6 @@ def pooler_software(
     """
     local = context.facts.shares_kernel
     address, port = server
-    texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     text = render(
         "pgstead.modules.pooler",
         "pgbouncer.ini.j2",
@@ -158,7 +157,7 @@ def pooler_software(
     password = quote_ident(unambiguous(password))
     packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
     software = Software(
-        packages=tuple(packages) if install else (),
+        packages=tuple(packages),
         users=(User(user),),
         directories=(
             *folders(),
@@ -173,7 +172,7 @@ def pooler_software(
             *_modes(pooler, user),
             *scripts,
             *_rules(allow_from, console_from, user),
-            *tls_files(TLS, texts, owner=user, service="pgbouncer"),
+            *server_files(TLS, pair, owner=user, service="pgbouncer"),
         ),
         services=(
             Service(

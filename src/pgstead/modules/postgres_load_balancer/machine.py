@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping
 from hashlib import sha256
 from itertools import count
 
@@ -50,11 +49,10 @@ from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.containers import (
     READY_SECONDS,
     Container,
-    afterwards,
+    container_command,
     container_software,
     qualified,
     registry_cautions,
-    run_in,
 )
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
@@ -96,22 +94,16 @@ IMAGE = "haproxy:3.0"
 """Used if only a registry is given: a release with long-term support."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Certificates:
-    client: KeyPair
-    server: KeyPair
-    operator: TlsClient
-    internal: str
-    """The name of the file with the authority of etcd, and of the statistics' clients."""
-
-
 def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
     address = context.materials.address(variables.name, variables.wanted_ip)
-    certificates = _certificates(_with_authority(variables), context, address)
+    issuing, name = _with_authority(variables), variables.name
+    client = issue(context, issuing, "patroni-client", common_name=name, client=True)
+    server = issue(context, issuing, "server", common_name=name, hosts=(address, name), server=True)
+    tls = operator(context, issuing, server)
     software = combine(
         _program(variables, context),
-        _haproxy(variables, context, address, certificates),
-        _pooler(_with_authority(variables), context, address),
+        _haproxy(issuing, context, address, client=client, server=server),
+        _pooler(issuing, context, address),
         virtual_ip_software(variables, context, address, _steady_port(variables, context)),
         common_software(variables, context, address),
         fluentd_software(
@@ -127,7 +119,7 @@ def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
         module=context.module,
         address=address,
         software=software,
-        membership=_membership(variables, address, certificates.operator),
+        membership=_membership(variables, address, tls),
         warnings=tuple(cautions(variables, context)),
         guest=guest(variables, context, address),
     )
@@ -151,20 +143,10 @@ def _with_authority(variables: PostgresLoadBalancer) -> PostgresLoadBalancer:
     )
 
 
-def _certificates(variables: PostgresLoadBalancer, context: Context, address: str) -> _Certificates:
-    name = variables.name
-    client = issue(context, variables, "patroni-client", common_name=name, client=True)
-    hosts = (address, name)
-    server = issue(context, variables, "server", common_name=name, hosts=hosts, server=True)
-    internal = "internal-ca.crt" if has_internal(context, variables.ca) else "ca.crt"
-    return _Certificates(client, server, operator(context, variables, server), internal)
-
-
 def _program(variables: PostgresLoadBalancer, context: Context) -> Software:
     """Install HAProxy as a package or a container."""
-    install = variables.install_dependencies
     if not _in_container(variables, context):
-        return Software(packages=(Package("haproxy"),) if install else ())
+        return Software(packages=(Package("haproxy"),))
     container = Container(
         name="haproxy",
         image=qualified(variables.haproxy_image or IMAGE, variables.container_registry.host),
@@ -174,7 +156,7 @@ def _program(variables: PostgresLoadBalancer, context: Context) -> Software:
         environment={},
         registry=variables.container_registry,
     )
-    return container_software(container, install=install)
+    return container_software(container)
 
 
 def _in_container(variables: PostgresLoadBalancer, context: Context) -> bool:
@@ -182,16 +164,23 @@ def _in_container(variables: PostgresLoadBalancer, context: Context) -> bool:
 
 
 def _haproxy(
-    variables: PostgresLoadBalancer, context: Context, address: str, certificates: _Certificates
+    variables: PostgresLoadBalancer,
+    context: Context,
+    address: str,
+    *,
+    client: KeyPair,
+    server: KeyPair,
 ) -> Software:
-    client, server = certificates.client, certificates.server
+    # The file with the authority of etcd, and of the statistics' clients.
+    internal = "internal-ca.crt" if has_internal(context, variables.ca) else "ca.crt"
     texts = {
         "ca.crt": server.ca,
-        certificates.internal: client.ca,
+        internal: client.ca,
         "patroni-client.pem": _joined(client),
         "server.pem": _joined(server),
     }
-    internal = path(f"{TLS}/{certificates.internal}")
+    scripts = {script.path: script for script in _scripts(variables, context)}
+    text = _configuration(variables, context, address, path(f"{TLS}/{internal}"), scripts)
     return Software(
         users=(User("haproxy"),),
         directories=(
@@ -200,13 +189,8 @@ def _haproxy(
             Directory(RUN, mode=0o755, owner="haproxy"),
         ),
         files=(
-            _file(CONFIGURATION, _configuration(variables, context, address, internal)),
-            _reload(variables, context),
-            *_readers(variables.haproxy, context),
-            *_pooler_script(variables, context),
-            *_grace(variables.haproxy, context),
-            *_route(context),
-            *_leader(variables.haproxy, context),
+            _file(CONFIGURATION, text),
+            *scripts.values(),
             *tls_files(TLS, texts, owner="haproxy", service="haproxy"),
         ),
         services=(_service(variables, context),),
@@ -224,19 +208,38 @@ def _steady_port(variables: PostgresLoadBalancer, context: Context) -> int:
     return others[0] if others and context.balancers > 1 else haproxy.port
 
 
-def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
-    """A Lua script for what HAProxy itself does not keep across a reload, and that closes ports."""
-    haproxy = variables.haproxy
-    return _lua(
+def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File]:
+    """HAProxy's Lua scripts. Most are not worth replacing a machine that pgstead cannot reach."""
+    haproxy, is_reachable = variables.haproxy, not context.unreachable
+    checked = "primary_checks" if haproxy.members else "primary"
+    hands_over = is_reachable and haproxy.statistics.enabled
+    # Keeps what HAProxy itself does not keep across a reload, and closes ports.
+    yield _lua(
         RELOAD,
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
-        checked=_checked_backend(haproxy),
+        checked=checked,
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
-        handover=bool(_leader(haproxy, context)),
+        handover=hands_over,
     )
+    if is_reachable and haproxy.read_only.enabled:
+        # Lets pgstead drain a standby.
+        readers = "read_only_checks" if haproxy.members else "read_only"
+        yield _lua(READERS, checked=readers, fallback=haproxy.read_only.fallback == "primary")
+    if _pooler_way(variables, context) is not None:
+        # Holds the pooler's new connections until a leader answers.
+        yield _lua(POOLER_SCRIPT, checked=checked, socket=path(POOLER_SOCKET))
+    if is_reachable and (length := grace(haproxy.timings)):
+        # Keeps the sessions of a leader whose Patroni alone does not answer.
+        yield _lua(GRACE, backend=checked, grace=length, answer=POSTGRES_ANSWER)
+    if context.balancers != 1:
+        # Leaves a leader which is out of reach to the other load balancers.
+        yield _lua(ROUTE)
+    if hands_over:
+        # Lets a handover hold new writers, and then name the new leader.
+        yield _lua(LEADER, socket=path(HANDOVER_SOCKET), checked=checked, longest=PAUSE_SECONDS)
 
 
 def _pooler_way(variables: PostgresLoadBalancer, context: Context) -> int | None:
@@ -248,60 +251,6 @@ def _pooler_way(variables: PostgresLoadBalancer, context: Context) -> int | None
         return None
     first = 10_000 + variables.pooler.port % 20_000
     return next(port for port in count(first) if port not in variables.haproxy.ports)
-
-
-def _pooler_script(variables: PostgresLoadBalancer, context: Context) -> tuple[File, ...]:
-    """A Lua script that holds the pooler's new connections until a leader answers."""
-    if _pooler_way(variables, context) is None:
-        return ()
-    checked = _checked_backend(variables.haproxy)
-    return (_lua(POOLER_SCRIPT, checked=checked, socket=path(POOLER_SOCKET)),)
-
-
-def _checked_backend(haproxy: HAProxy) -> str:
-    return "primary_checks" if haproxy.members else "primary"
-
-
-def _readers(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
-    """A Lua script by which pgstead drains a standby."""
-    if not haproxy.read_only.enabled or context.unreachable:  # not worth replacing a machine for
-        return ()
-    return (
-        _lua(
-            READERS,
-            checked="read_only_checks" if haproxy.members else "read_only",
-            fallback=haproxy.read_only.fallback == "primary",
-        ),
-    )
-
-
-def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
-    """A Lua script that keeps the sessions of a leader whose Patroni alone does not answer."""
-    length = grace(haproxy.timings)
-    if not length or context.unreachable:  # not worth replacing a machine for
-        return ()
-    return (_lua(GRACE, backend=_checked_backend(haproxy), grace=length, answer=POSTGRES_ANSWER),)
-
-
-def _route(context: Context) -> tuple[File, ...]:
-    """A Lua script that leaves a leader which is out of reach to the other load balancers."""
-    if context.balancers == 1:
-        return ()
-    return (_lua(ROUTE),)
-
-
-def _leader(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
-    """A Lua script by which a handover holds new writers, and then names the new leader."""
-    if context.unreachable or not haproxy.statistics.enabled:
-        return ()
-    return (
-        _lua(
-            LEADER,
-            socket=path(HANDOVER_SOCKET),
-            checked=_checked_backend(haproxy),
-            longest=PAUSE_SECONDS,
-        ),
-    )
 
 
 def _lua(place: str, **values: object) -> File:
@@ -325,22 +274,27 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
     socket = f"{path(MASTER_SOCKET)},mode,600"
     words = ("-W", "-db", "-f", path(CONFIGURATION), "-S", socket)
     contained = _in_container(variables, context)
+    in_container = container_command("haproxy", "run", "haproxy", *words)
     port = _steady_port(variables, context)
     return Service(
         name="haproxy",
-        command=run_in("haproxy", "haproxy", *words) if contained else (binary("haproxy"), *words),
+        command=in_container if contained else (binary("haproxy"), *words),
         # A container is started by root, with the user's numbers.
         user="root" if contained else "haproxy",
         reload_signal="USR2",
         stop_signal="TERM",
         stop_seconds=10,
         ready=Probe(port, READY_SECONDS) if contained else Probe(port),
-        afterwards=afterwards("haproxy") if contained else (),
+        afterwards=container_command("haproxy", "end") if contained else (),
     )
 
 
 def _configuration(
-    variables: PostgresLoadBalancer, context: Context, address: str, internal: str
+    variables: PostgresLoadBalancer,
+    context: Context,
+    address: str,
+    internal: str,
+    scripts: Collection[str],
 ) -> str:
     haproxy, virtual_address = variables.haproxy, variables.virtual_address
     client = haproxy_word(path(f"{TLS}/patroni-client.pem"))
@@ -349,12 +303,6 @@ def _configuration(
     addresses = [(address, "")]
     if virtual_address is not None:  # which another machine may have at the moment
         addresses.append((virtual_address, " transparent"))
-    scripts = (
-        *_readers(haproxy, context),
-        *_grace(haproxy, context),
-        *_route(context),
-        *_leader(haproxy, context),
-    )
     verified = f"verify required ca-file {ca} crt {client}"
     check_server, read_downinter = f"check check-ssl port {API_PORT} {verified}", ""
     if not context.unreachable:  # not worth replacing a machine for
@@ -375,8 +323,8 @@ def _configuration(
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         script=path(RELOAD),
-        scripts=[path(file.path) for file in scripts],
-        handover_socket=path(HANDOVER_SOCKET) if _leader(haproxy, context) else "",
+        scripts=[path(place) for place in scripts if place not in (RELOAD, POOLER_SCRIPT)],
+        handover_socket=path(HANDOVER_SOCKET) if LEADER in scripts else "",
         handover_seconds=PAUSE_SECONDS + 1,
         handing_over=_members(haproxy, context),
         others=sharing_with(variables, context, address),

@@ -11,19 +11,11 @@ from pgstead.modules.logs.fluentd import Fluentd
 from pgstead.modules.parts.certificates import YEAR
 from pgstead.modules.parts.containers import ContainerRegistry, Image, Runtime, require_encrypted
 from pgstead.modules.parts.guest import MachineVariables
-from pgstead.modules.parts.model import (
-    Address,
-    AnyAddress,
-    Blank,
-    HostName,
-    Hours,
-    Many,
-    Network,
-    problem,
-)
+from pgstead.modules.parts.model import AnyAddress, Blank, HostName, Hours, Many, Network, problem
 from pgstead.spec import Line, Model, Port, Secret, VirtualIp
 from pgstead.spec.cluster import Metrics, Pooler
 from pgstead.spec.models import PoolerPassword
+from pgstead.spec.virtual import Address
 from pgstead.timings.settings import Balancer
 from pgstead.timings.table import LONGEST_IDLE, meaning, reads, seconds
 

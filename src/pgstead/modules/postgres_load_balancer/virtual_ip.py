@@ -36,7 +36,7 @@ def sharing_with(variables: PostgresLoadBalancer, context: Context, address: str
 
 
 def virtual_ip_software(
-    variables: PostgresLoadBalancer, context: Context, address: str, port: int | None = None
+    variables: PostgresLoadBalancer, context: Context, address: str, port: int
 ) -> Software:
     """Keepalived, if there is a virtual address; `port` shows it that HAProxy runs.
 
@@ -85,9 +85,9 @@ def virtual_ip_software(
         others=others,
         patience=_patience(variables.haproxy.checks),
     )
-    serves = call(SCRIPT, "serves", bracketed(address), str(port or variables.haproxy.port))
+    serves = call(SCRIPT, "serves", bracketed(address), str(port))
     return Software(
-        packages=(Package("keepalived"),) if variables.install_dependencies else (),
+        packages=(Package("keepalived"),),
         directories=(
             *folders(),
             Directory("/etc/keepalived", mode=0o755),

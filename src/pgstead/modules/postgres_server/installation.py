@@ -5,17 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from pgstead.machine import (
-    Command,
-    Directory,
-    File,
-    OnChange,
-    Probe,
-    Service,
-    Software,
-    binary,
-    path,
-)
+from pgstead.machine import Command, File, OnChange, Probe, Service, Software, binary, path
 from pgstead.modules.backups.pgbackrest import (
     ARCHIVING,
     Server,
@@ -24,14 +14,13 @@ from pgstead.modules.backups.pgbackrest import (
     check_parameters,
 )
 from pgstead.modules.base import Context
+from pgstead.modules.parts.certificates import tls_paths
 from pgstead.modules.parts.containers import (
     READY_SECONDS,
     Container,
-    afterwards,
+    container_command,
     container_software,
-    first_start,
     qualified,
-    run_in,
 )
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.locales import Locale
@@ -99,8 +88,11 @@ def from_packages(
     check_parameters(context, variables.parameters, ("postgres_params",))
     command = (binary("postgres"), "-D", path(DATA), "-c", f"config_file={path(CONFIGURATION)}")
     server = service(command, user="postgres")
+    extensions = wanted_extensions(variables.extensions, variables.databases)
+    packages = (major.package, *extension_packages(context, extensions, major.runs))
+    source, install = variables.package_source, variables.install_dependencies
     return combine(
-        _packages(variables, context, major),
+        postgresql_packages(context, source, *packages, install=install),
         Software(
             files=_files(variables, context, address, password),
             setup=_setup(variables, locale),
@@ -109,24 +101,10 @@ def from_packages(
         backup_software(
             context,
             Server(variables.name, DATA, SOCKETS, variables.postgres_user, password, TLS),
-            install=variables.install_dependencies,
-            source=variables.package_source,
+            install=install,
+            source=source,
             major=major.runs,
         ),
-    )
-
-
-def _packages(variables: PostgresServer, context: Context, major: Major) -> Software:
-    return postgresql_packages(
-        context,
-        variables.package_source,
-        major.package,
-        *extension_packages(
-            context,
-            wanted_extensions(variables.extensions, variables.databases),
-            major.runs,
-        ),
-        install=variables.install_dependencies,
     )
 
 
@@ -141,9 +119,15 @@ def _files(
     parameters = (archiving(context) | variables.parameters).items()
     restart = [(name, value) for name, value in parameters if may_need_restart(name)]
     reload = [(name, value) for name, value in parameters if not may_need_restart(name)]
+    places = {
+        "data": path(DATA),
+        "hba": path(HBA),
+        "ident": path(f"{DATA}/pg_ident.conf"),
+        "sockets": path(SOCKETS),
+    }
     return (
-        file(CONFIGURATION, OnChange.RESTART, **_places(), address=address, parameters=restart),
-        file(f"{FOLDER}/reload.conf", OnChange.RELOAD, tls=_tls(), parameters=reload),
+        file(CONFIGURATION, OnChange.RESTART, **places, address=address, parameters=restart),
+        file(f"{FOLDER}/reload.conf", OnChange.RELOAD, tls=tls_paths(TLS), parameters=reload),
         # Read by initdb alone; later passwords go to the server itself.
         File(
             PASSWORD,
@@ -154,23 +138,6 @@ def _files(
             on_change=OnChange.CREATE_ONLY,
         ),
     )
-
-
-def _places() -> dict[str, object]:
-    return {
-        "data": path(DATA),
-        "hba": path(HBA),
-        "ident": path(f"{DATA}/pg_ident.conf"),
-        "sockets": path(SOCKETS),
-    }
-
-
-def _tls() -> dict[str, str]:
-    return {
-        "ca": path(f"{TLS}/ca.crt"),
-        "certificate": path(f"{TLS}/server.crt"),
-        "key": path(f"{TLS}/server.key"),
-    }
 
 
 def _setup(variables: PostgresServer, locale: Locale) -> tuple[Command, ...]:
@@ -213,29 +180,28 @@ def in_container(
     variables: PostgresServer, address: str, password: str, locale: Locale
 ) -> Software:
     """Runtime, script, environment and service of the container."""
-    install = variables.install_dependencies
+    initdb = container_command(CONTAINER, "initialize")
     return combine(
         container_software(
             _container(variables),
-            install=install,
             template="containers/postgres-container.sh.j2",
             data=DATA,
             inside=f"{INSIDE}/data",
             deadline=FIRST_START_SECONDS,
         ),
         Software(
-            directories=(Directory(HOME, mode=0o755, owner="postgres"),),
             files=(_environment(variables, password, locale),),
-            setup=(Command("initdb", first_start(CONTAINER), creates=f"{DATA}/PG_VERSION"),),
+            setup=(Command("initdb", initdb, creates=f"{DATA}/PG_VERSION"),),
             services=(_service(variables, address),),
         ),
     )
 
 
 def _service(variables: PostgresServer, address: str) -> Service:
-    command = run_in(CONTAINER, "postgres", *_words(variables, address))
+    command = container_command(CONTAINER, "run", "postgres", *_words(variables, address))
     found = service(command, user="root", ready=Probe(PORT, READY_SECONDS))
-    return replace(found, afterwards=afterwards(CONTAINER), outlives_children=variables.is_tuned)
+    end = container_command(CONTAINER, "end")
+    return replace(found, afterwards=end, outlives_children=variables.is_tuned)
 
 
 def _container(variables: PostgresServer) -> Container:

@@ -11,19 +11,14 @@ from pgstead.machine import Directory, Disk, File, Machine, OnChange, Software, 
 from pgstead.membership import POOLER, Database, PostgresAccess, Role, StandaloneServer
 from pgstead.modules.base import Context
 from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
-from pgstead.modules.parts.certificates import issue, lifetime_cautions, tls_files
+from pgstead.modules.parts.certificates import issue, lifetime_cautions, server_files
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.containers import registry_cautions
 from pgstead.modules.parts.databases import database_creators, declared_slots, with_declared
 from pgstead.modules.parts.extensions import counts_statements
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.hba import hba_lines, lacking_networks
-from pgstead.modules.parts.locales import (
-    Locale,
-    chosen_locale,
-    locale_software,
-    locales_of_databases,
-)
+from pgstead.modules.parts.locales import chosen_locale, locale_software, locales_of_databases
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, kept_major
 from pgstead.modules.parts.software import combine
@@ -53,13 +48,15 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
     address = context.materials.address(variables.name, variables.wanted_ip)
     pair = _server_pair(variables, context, address)
     password = _password(variables, context)
-    contained = variables.postgres_image is not None and context.facts.alone
-    data = Data(f"machine.{variables.name}", variables.name, DATA)
-    major = _major(variables, context, data, contained=contained)
+    contained = _is_contained(variables, context)
+    data, major = data_of(variables), major_of(variables, context)
     locale = chosen_locale(context, variables.locale, data, major.runs, LOCALE)
+    locales = locale_software(context, locale, LOCALE)
+    others = locales_of_databases(context, variables.databases, data, major.runs)
     software = combine(
         Software(users=(User("postgres"),), directories=_directories()),
-        _locales(variables, context, data, locale, contained=contained),
+        # An image brings its locales, so that only the note of the server's is needed.
+        Software(files=locales.files[:1]) if contained else combine(locales, others),
         in_container(variables, address, password, locale)
         if contained
         else from_packages(variables, context, major, address, password, locale=locale),
@@ -82,21 +79,19 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
     )
 
 
-def _major(variables: PostgresServer, context: Context, data: Data, *, contained: bool) -> Major:
+def _is_contained(variables: PostgresServer, context: Context) -> bool:
+    return variables.postgres_image is not None and context.facts.alone
+
+
+def data_of(variables: PostgresServer) -> Data:
+    return Data(f"machine.{variables.name}", variables.name, DATA)
+
+
+def major_of(variables: PostgresServer, context: Context) -> Major:
     """The version to run; where the installed servers run, an image's tag has no effect."""
-    if contained:
-        return kept_major(context, variables.wanted_version, data, contained=True)
-    return installed_major(context, variables.version, data)
-
-
-def _locales(
-    variables: PostgresServer, context: Context, data: Data, locale: Locale, *, contained: bool
-) -> Software:
-    """A note of the locale, and all locales themselves unless an image brings them."""
-    install = variables.install_dependencies
-    own = locale_software(context, locale, LOCALE, install=install)
-    others = locales_of_databases(context, variables.databases, data, locale.major, install=install)
-    return Software(files=own.files[:1]) if contained else combine(own, others)
+    if _is_contained(variables, context):
+        return kept_major(context, variables.wanted_version, data_of(variables), contained=True)
+    return installed_major(context, variables.version, data_of(variables))
 
 
 def _password(variables: PostgresServer, context: Context) -> str:
@@ -128,7 +123,6 @@ def _directories() -> tuple[Directory, ...]:
 def _shared_files(
     variables: PostgresServer, context: Context, address: str, pair: KeyPair
 ) -> tuple[File, ...]:
-    texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     networks, superuser = variables.allowed_networks, variables.postgres_user
     pooled = variables.pooler is not None
     if pooled and networks is not None:  # the pooler's clients come from this machine
@@ -145,7 +139,7 @@ def _shared_files(
     )
     return (
         file(HBA, OnChange.RELOAD, lines=lines),
-        *tls_files(TLS, texts, owner="postgres", service="postgres"),
+        *server_files(TLS, pair, owner="postgres", service="postgres"),
     )
 
 
@@ -255,15 +249,10 @@ def _networks(variables: PostgresServer, context: Context) -> Iterator[str]:
 
 
 def _db_password(source: Source) -> OutputValue:
-    """The password that pgstead made; "" where the stack file gives one."""
-    if _is_given(source.get("postgres_password")):
-        return OutputValue("", secret=True)
-    return OutputValue(source.password("postgres"), secret=True)
-
-
-def _is_given(password: object) -> bool:
-    """A text, or what a reference made a secret; an empty one counts as none."""
-    return bool(reveal(password) if isinstance(password, SecretStr) else password)
+    """The password that pgstead made; "" where the stack file gives one that is not empty."""
+    given = source.get("postgres_password")
+    text = reveal(given) if isinstance(given, SecretStr) else given
+    return OutputValue("" if text else source.password("postgres"), secret=True)
 
 
 OUTPUTS: Mapping[str, Output] = {"endpoint": endpoint(5432), "db_password": _db_password}

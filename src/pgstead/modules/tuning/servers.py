@@ -9,16 +9,16 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 
 from pgstead.modules.base import Context, Materials
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.extensions import LIBRARIES, STATEMENTS, wanted_extensions
-from pgstead.modules.parts.postgresql import Data, installed_major, kept_major
-from pgstead.modules.patroni_server.machine import DATA as MEMBERS_DATA
-from pgstead.modules.patroni_server.variables import Parameter, PatroniServer
-from pgstead.modules.postgres_server.installation import DATA as SERVERS_DATA
+from pgstead.modules.parts.postgresql import Data, installed_major
+from pgstead.modules.patroni_server import machine as patroni
+from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.modules.postgres_server import machine as standalone
 from pgstead.modules.postgres_server.variables import PostgresServer, parse_parameters
 from pgstead.modules.tuning.sizing import MODEST, Share, Sized, memory_of_its_own, sized, smallest
 from pgstead.spec import Stack
@@ -100,8 +100,8 @@ def _name(owner: str) -> str:
 
 def _data(server: Server) -> Data:
     if isinstance(server, PatroniServer):
-        return Data(f"patroni.{server.patroni.scope}", server.name, MEMBERS_DATA)
-    return Data(f"machine.{server.name}", server.name, SERVERS_DATA)
+        return patroni.data_of(server)
+    return standalone.data_of(server)
 
 
 def _wanted(server: Server) -> str | Allowance | None:
@@ -123,7 +123,7 @@ def _is_tuned(tuned: Tuned, servers: Sequence[Server], context: Context) -> bool
     if tuned.wanted is None or context.recorded(tuned.owner) not in (None, "creating"):
         return False
     # The state may have been lost, or the data kept: Patroni's file says how it ran.
-    files = (context.look(one.name, f"{MEMBERS_DATA}/postgresql.conf") for one in servers)
+    files = (context.look(one.name, f"{patroni.DATA}/postgresql.conf") for one in servers)
     text = next(filter(None, files), None)
     there = set(re.findall(r"^([\w.]+) = ", text or "", re.MULTILINE))
     always = {one.name for one in sized(replace(MODEST, disk=None))} - {LIBRARIES}
@@ -136,7 +136,7 @@ def _sized(tuned: Tuned, server: Server, context: Context) -> Tuned:
     keep_shares(context.materials, tuned.owner, measured)
     shares = {machine: _allowed(one, tuned.wanted) for machine, one in measured.items()}
     share = smallest(shares.values()) if shares else _allowed(MODEST, tuned.wanted)
-    major, given = _major(server, context), dict(_given(server))
+    major, given = _major(server, context), _given(server)
     settings = sized(share, int(major) if major else None, given, timescale=timescale)
     if context.facts.lacks_extension(STATEMENTS, major):
         settings = tuple(one for one in settings if one.name != LIBRARIES)
@@ -155,7 +155,7 @@ def _allows_for_timescale(tuned: Tuned, server: Server, materials: Materials) ->
     """
     postgres = server.postgres if isinstance(server, PatroniServer) else server
     is_listed = _TIMESCALE in wanted_extensions(postgres.extensions, postgres.databases)
-    is_loaded = is_listed or _TIMESCALE in str(dict(_given(server)).get(LIBRARIES, ""))
+    is_loaded = is_listed or _TIMESCALE in str(_given(server).get(LIBRARIES, ""))
     mark = f"{_name(tuned.owner)}/extension-workers"
     if is_loaded and materials.recall(_name(tuned.owner)) and not materials.recall(mark):
         return False
@@ -179,15 +179,13 @@ def _allowed(share: Share, wanted: str | Allowance | None) -> Share:
 def _major(server: Server, context: Context) -> str | None:
     if isinstance(server, PatroniServer):
         return installed_major(context, server.postgres.version, _data(server)).runs
-    if server.postgres_image is not None and context.facts.alone:
-        return kept_major(context, server.wanted_version, _data(server), contained=True).runs
-    return installed_major(context, server.version, _data(server)).runs
+    return standalone.major_of(server, context).runs
 
 
-def _given(server: Server) -> Iterator[tuple[str, object]]:
+def _given(server: Server) -> Mapping[str, object]:
     if isinstance(server, PatroniServer):
-        return ((one.key.lower(), one.value) for one in server.postgres.params)
-    return iter(parse_parameters(server.postgres_params).items())
+        return server.postgres.given_parameters
+    return parse_parameters(server.postgres_params)
 
 
 def _with_settings(server: Server, settings: Sequence[Sized]) -> Server:
@@ -199,10 +197,6 @@ def _with_settings(server: Server, settings: Sequence[Sized]) -> Server:
         words = shlex.join(f"--{name}={value}" for name, value in more.items())
         text = f"{server.postgres_params} {words}"
         return server.model_copy(update={"postgres_params": text, "tuning": tuning})
-    own = [
-        one.model_copy(update={"value": more.pop(one.key.lower(), one.value)})
-        for one in server.postgres.params
-    ]
-    params = (*own, *(Parameter(key=name, value=value) for name, value in more.items()))
+    params = server.postgres.params_with(more)
     postgres = server.postgres.model_copy(update={"params": params, "tuning": tuning})
     return server.model_copy(update={"postgres": postgres})
