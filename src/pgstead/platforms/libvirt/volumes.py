@@ -12,6 +12,7 @@ from xml.sax.saxutils import escape
 
 import libvirt
 
+from pgstead.agent.common.units import format_size
 from pgstead.errors import PlatformError, Refused
 from pgstead.platforms.libvirt import folders
 from pgstead.platforms.libvirt.connection import Host
@@ -152,7 +153,7 @@ def clone(host: Host, pool_name: str, name: str, base: Volume, size: int | None)
     if capacity < base.capacity:
         raise Refused(
             f"{name}: {size} GiB is smaller than the image {base.name}"
-            f" ({base.capacity / GIB:.1f} GiB)",
+            f" ({format_size(base.capacity)})",
             hint=f"make it at least {-(-base.capacity // GIB)} GiB",
         )
     there = pool(host, pool_name)
