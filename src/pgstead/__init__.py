@@ -23,6 +23,7 @@ from pgstead.errors import (
     StateError,
 )
 
+# ruff: noqa: F405 - most of these come from `pgstead.api`
 __all__ = [
     "Backups",
     "Change",
@@ -52,25 +53,7 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:  # a type checker does not see `__getattr__`, so it reports misspelt names
-    from pgstead.api import (
-        Backups,
-        Change,
-        Destroyed,
-        Drilled,
-        FailedOver,
-        Finding,
-        Imported,
-        MemberStatus,
-        Plan,
-        Promoted,
-        Restored,
-        Stack,
-        Status,
-        SwitchedOver,
-        Up,
-        Upgraded,
-        open,  # noqa: A004 - as `tarfile.open`
-    )
+    from pgstead.api import *  # noqa: F403 - the names of its `__all__`
 
     __version__: str
 else:

@@ -145,7 +145,7 @@ def failure(finished: Finished) -> CommandFailed:
 
 
 def tail(text: str, lines: int = TAIL_LINES) -> str:
-    """The last lines of `text`, without blank ends."""
+    """The last lines of `text`, without blank ends; all of them for 0."""
     return "\n".join(text.strip().splitlines()[-lines:])
 
 

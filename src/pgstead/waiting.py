@@ -130,6 +130,8 @@ def wait(
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = pause,
     progress: Callable[[], Iterable[Amount]] = tuple,
+    despite: type[PgsteadError] | tuple[()] = (),
+    hint: str = AGAIN,
 ) -> T:
     """Ask `ready` until it gives something, `successes` times in a row; the first ask is at once.
 
@@ -144,6 +146,8 @@ def wait(
         sleep: Lets time pass.
         progress: How far the work is, if it grows with the data. It is asked every few seconds,
             and shown with the time left. If it raises a `PgsteadError`, that is no progress.
+        despite: An error of `ready` that means "not yet". Its message is the last reason.
+        hint: What the user can do when the deadline passes.
 
     Raises:
         NotReady: The deadline passed; the message says what was waited for, how long, and
@@ -153,9 +157,13 @@ def wait(
     started = clock()
     seconds, longest = interval
     in_a_row, asks_at, work = 0, WORDS_AFTER, Progress(started)
+    failure = ""
     with waiting_for(what, deadline) as shown:
         while True:
-            result = ready()
+            try:
+                result = ready()
+            except despite as failed:
+                result, failure = None, failed.message
             in_a_row = in_a_row + 1 if result is not None and result is not False else 0
             if result is not None and in_a_row >= successes:
                 return result
@@ -166,14 +174,14 @@ def wait(
                     amounts = list(progress())
                     work.note(clock(), amounts)
             if now - work.moved >= deadline:
-                reason = "; ".join(filter(None, (work.text, error())))
-                raise _late(what, now - work.moved, reason, has_moved=work.moved > started)
+                reason = "; ".join(filter(None, (work.text, error() or failure)))
+                raise _late(what, now - work.moved, reason, hint, has_moved=work.moved > started)
             if is_due:
                 is_moving = work.moved >= now
                 # Work that gets on is about to get more time, so it shows no limit.
                 shown.deadline = math.inf if is_moving else work.moved - started + deadline
                 with suppress(PgsteadError):
-                    reason = "" if is_moving and work.text else error() or ""
+                    reason = "" if is_moving and work.text else error() or failure
                     shown.reason = "; ".join(filter(None, (work.text, reason)))
                 asks_at = clock() - started + WORDS_EVERY
             sleep(min(seconds, max(work.moved + deadline - now, 0.0)))
@@ -207,7 +215,7 @@ def latest(
     return seen[0]
 
 
-def _late(what: str, waited: float, reason: str, *, has_moved: bool) -> NotReady:
+def _late(what: str, waited: float, reason: str, hint: str, *, has_moved: bool) -> NotReady:
     why = f": {reason}" if reason else ""
     ending = "no progress for" if has_moved else "timed out after"
-    return NotReady(f"{ending} {waited:.1f} s waiting for {what}{why}", hint=AGAIN)
+    return NotReady(f"{ending} {waited:.1f} s waiting for {what}{why}", hint=hint)

@@ -27,7 +27,6 @@ from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.machine import File, path
 from pgstead.modules.agent.software import NOTES
-from pgstead.parallel import first_answer
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user
 
@@ -100,16 +99,9 @@ class ClusterSender:
 
     def notes(self) -> Notes | None:
         """From etcd; without it, the newest copy of the members that answer."""
-
-        def ask(place: tuple[str, int]) -> list[str] | None:
-            with suppress(ClientError):
-                found = self.etcd.at(*place).range(self.scope.prefix + ALERT_NOTES_KEY)
-                return [one.value for one in found]
-            return None
-
-        found = first_answer(ask, {str(place): place for place in self.etcd.endpoints})
+        found = agents.read_keys(self.etcd, self.scope, ALERT_NOTES_KEY)
         if found is not None:
-            return Notes.parse(found[0]) if found else None
+            return next(map(Notes.parse, found.values()), None)
         asked = {name: MachineSender(self.platform, name).notes for name in self.machines}
         copies = filter(None, in_time(asked, COPY_SECONDS).values())
         return max(copies, key=lambda one: max(one.sent, one.tried), default=None)

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, get_args
 
 from pydantic import TypeAdapter
 
@@ -31,10 +31,8 @@ from pgstead.modules.agent.alerts import recipient_settings
 from pgstead.modules.backups.pgbackrest import SERVICE as BACKUPS
 from pgstead.redaction import remember
 from pgstead.sentinel.service import StackLocation, settings_file
+from pgstead.spec import Stack
 from pgstead.spec.backup import Backup, Repository
-
-if TYPE_CHECKING:
-    from pgstead.spec import Stack
 
 NAME = "alerts"
 PROGRAM = "pgstead.operations.alerting"

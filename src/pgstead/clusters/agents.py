@@ -86,16 +86,21 @@ def etcd_of(groups: Groups, scope: PatroniScope) -> EtcdClient:
     return as_patroni(groups.machines[next(iter(scope.members))])
 
 
-def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
-    """None if etcd does not answer."""
+def read_keys(client: EtcdClient, scope: PatroniScope, prefix: str) -> dict[str, str] | None:
+    """The scope's keys with that prefix, from the first etcd member that answers; else None."""
 
     def ask(place: tuple[str, int]) -> dict[str, str] | None:
         with suppress(ClientError):
-            found = client.at(*place).range(scope.prefix + AGENT_KEYS)
+            found = client.at(*place).range(scope.prefix + prefix)
             return {one.key.removeprefix(scope.prefix): one.value for one in found}
         return None
 
-    keys = first_answer(ask, {str(place): place for place in client.endpoints})
+    return first_answer(ask, {str(place): place for place in client.endpoints})
+
+
+def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
+    """None if etcd does not answer."""
+    keys = read_keys(client, scope, AGENT_KEYS)
     if keys is None:
         return None
     running: dict[str, AgentStatus] = {}

@@ -190,10 +190,7 @@ class BalancerDrain:
             "virtual": balancer.virtual_ip,
         }
         command = agent.command("load_balancer/drain.py", verb, json.dumps(settings))
-        done = self._platform.reach(machine.name).run(command)
-        if done.code != 0:
-            reason = done.stderr.strip().rpartition("\n")[2]
-            raise PlatformError(f"{machine.name}: {reason}")
+        done = self._platform.reach(machine.name).run(command).check(machine.name, lines=1)
         return dict(json.loads(done.stdout))
 
 

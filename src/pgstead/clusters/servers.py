@@ -6,20 +6,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from pgstead.clients.postgres import Login
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import NotReady
+from pgstead.machine import Machine
 from pgstead.membership import StandaloneServer, is_following
+from pgstead.platforms.base import Platform
 from pgstead.spec.backup import Backup
 from pgstead.waiting import wait
-
-if TYPE_CHECKING:
-    from pgstead.machine import Machine
-    from pgstead.platforms.base import Platform
 
 _PROMOTION_SECONDS = 30.0
 """For a member that has just taken the leader key. Without the proof, it waits for longer."""

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from pgstead.engine.state.lock import try_lock
 from pgstead.errors import Refused
 from pgstead.redaction import redact
 from pgstead.run import run
@@ -107,7 +108,7 @@ class Jobs:
     def _read(self, log: Path) -> Job:
         with log.open("rb") as file:
             command = file.readline().decode(errors="replace").removeprefix("$ ").strip()
-            free = _is_free(file.fileno())
+            free = try_lock(file.fileno(), fcntl.LOCK_SH)
         ends = log.with_suffix(".code")
         code, ended = None, 0.0
         with suppress(OSError, ValueError):
@@ -120,12 +121,3 @@ class Jobs:
         for log in self._logs()[: -KEPT + 1]:
             log.with_suffix(".code").unlink(missing_ok=True)
             log.unlink(missing_ok=True)
-
-
-def _is_free(number: int) -> bool:
-    """Whether no process holds the lock on the open file."""
-    try:
-        fcntl.flock(number, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

@@ -25,7 +25,7 @@ from pgstead.drills.table import Table
 from pgstead.drills.wire import Failed, Patience, connect
 from pgstead.drills.workload import INSERT, TIMEOUT, Endpoints, Load, Style, start
 from pgstead.drivers import Driver, connection_string
-from pgstead.errors import NotReady, PgsteadError, PlatformError
+from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import File, path
 from pgstead.membership import LoadBalancer
 from pgstead.parallel import side_by_side
@@ -122,9 +122,7 @@ class HostLoad(Load):
 
     def logs(self) -> tuple[Log, ...]:
         """The logs of all clients. Raises `PgsteadError` if those on the host were lost."""
-        done = self.running.result()
-        if done.code:
-            raise PlatformError(f"the clients on the leader's host failed: {done.stderr.strip()}")
+        done = self.running.result().check("the clients on the leader's host failed")
         answers = [
             Attempt(row, sent - self.ahead, ended - self.ahead, said=said)
             for row, sent, ended, said in map(json.loads, filter(None, done.stdout.splitlines()))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from pgstead.drills.wire import Failed, Patience, Rows, connect
 from pgstead.waiting import pause, wait
@@ -69,22 +70,8 @@ class Table:
             self._ask(DROP)
 
     def _answer(self, statement: str, deadline: float = DEADLINE) -> Rows:
-        said: list[str] = []
-
-        def attempt() -> Rows | None:
-            try:
-                return self._ask(statement)
-            except Failed as error:
-                said[:] = [error.message]
-                return None
-
-        return wait(
-            attempt,
-            deadline=deadline,
-            what="the primary to answer",
-            error=lambda: said[0],
-            sleep=self.sleep,
-        )
+        ask, what = partial(self._ask, statement), "the primary to answer"
+        return wait(ask, deadline=deadline, what=what, sleep=self.sleep, despite=Failed)
 
     def _ask(self, statement: str) -> Rows:
         """The answer of the first host that accepts a connection."""

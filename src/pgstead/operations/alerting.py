@@ -18,7 +18,6 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead.agent.alerts.finding import (
     CRASH,
@@ -57,6 +56,7 @@ from pgstead.clusters.postgres.checks import Readers
 from pgstead.clusters.servers import StackView
 from pgstead.clusters.upgrades import fallback
 from pgstead.errors import ClientError, PgsteadError
+from pgstead.machine import Machine
 from pgstead.membership import PatroniMember, StandaloneServer
 from pgstead.modules import upgrades
 from pgstead.modules.agent.alerts import watched_by
@@ -67,14 +67,11 @@ from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import open_session
 from pgstead.operations.status import look
 from pgstead.operations.status.problems import WHOLE, alike, checked
+from pgstead.platforms.base import Platform
 from pgstead.redaction import redact
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import targets
 from pgstead.waiting import pause
-
-if TYPE_CHECKING:
-    from pgstead.machine import Machine
-    from pgstead.platforms.base import Platform
 
 OFTEN, SELDOM = 5.0, 60.0
 """Seconds between two looks at members, and at disks and backups, which takes more work."""

@@ -8,7 +8,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead.agent.alerts.delivery import DELIVERY_SECONDS, Recipient, resolve_listed
 from pgstead.agent.alerts.finding import Finding
@@ -22,12 +21,9 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.groups import PatroniScope
 from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.modules.agent.alerts import recipient_of
-from pgstead.operations.session import open_session
+from pgstead.operations.session import Session, open_session
 from pgstead.redaction import redact
 from pgstead.waiting import wait
-
-if TYPE_CHECKING:
-    from pgstead.operations.session import Session
 
 
 def test(file: Path) -> str:
@@ -64,10 +60,9 @@ def _tested_by(session: Session, sender: Sender, there: Recipient) -> list[str]:
     up = f"run `pgstead up {session.file}`"
     if not _is_set_up(session, sender):
         raise NotReady(f"no alert would be sent: {sender.name} has no sender yet", hint=up)
+    hint = f"see `pgstead status`, or {up}"
     if obstacle := sender.obstacle():
-        raise NotReady(
-            f"no test message was sent: {obstacle}", hint=f"see `pgstead status`, or {up}"
-        )
+        raise NotReady(f"no test message was sent: {obstacle}", hint=hint)
     request = request_for_test(secrets.token_hex(8), there)
 
     def answer() -> Mapping[str, str] | None:
@@ -76,10 +71,7 @@ def _tested_by(session: Session, sender: Sender, there: Recipient) -> list[str]:
 
     with sender.asked(request):
         what = f"{sender.name} to send a test message"
-        try:
-            outcome = wait(answer, deadline=TEST_SECONDS, what=what, interval=(1.0, 2.0))
-        except NotReady as error:
-            raise NotReady(error.message, hint=f"see `pgstead status`, or {up}") from None
+        outcome = wait(answer, deadline=TEST_SECONDS, what=what, interval=(1.0, 2.0), hint=hint)
     where = _where(session, outcome["machine"])
     if outcome.get("outdated"):
         raise NotReady(f"{where} has other `alerts` than {session.file}", hint=up)

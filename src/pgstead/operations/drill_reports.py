@@ -8,14 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead.drills.report import as_dict, as_html
+from pgstead.drills.result import Drilled
 from pgstead.errors import PlatformError
 from pgstead.platforms.local.files import write_file
-
-if TYPE_CHECKING:
-    from pgstead.drills.result import Drilled
 
 FOLDER = "drills"
 KEPT = 20

@@ -5,20 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead.agent.common.units import counted
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Recorded, Step
+from pgstead.engine.state.history import ApplyEntry
 from pgstead.engine.state.store import State
 from pgstead.errors import Interrupted, NotReady, PgsteadError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.redaction import redact
 from pgstead.waiting import working
-
-if TYPE_CHECKING:
-    from pgstead.engine.state.history import ApplyEntry
 
 
 def history(file: Path, limit: int) -> Sequence[ApplyEntry]:

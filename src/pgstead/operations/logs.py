@@ -15,17 +15,14 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from operator import itemgetter
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.membership import AGENT
 from pgstead.modules.agent.upkeep import FORMER_SERVICES
 from pgstead.operations.session import Session, open_session
 from pgstead.parallel import side_by_side
+from pgstead.reach.base import Reach
 from pgstead.redaction import redact
-
-if TYPE_CHECKING:
-    from pgstead.reach.base import Reach
 
 Tell = Callable[[str], None]
 """Tells the user why a log cannot be read."""

@@ -409,19 +409,10 @@ def _wait_answers(
     platform: HasHosts, host: str, what: str, enough: Callable[[str], bool] = bool
 ) -> None:
     """Wait until the host is at a boot that is `enough`."""
-    reasons: list[str] = []
-
-    def look() -> bool:
-        try:
-            return enough(platform.boot_of(host))
-        except PlatformError as error:
-            reasons[:] = [error.message]
-            return False
-
     wait(
-        look,
+        lambda: enough(platform.boot_of(host)),
         deadline=BOOT_SECONDS,
         what=what,
-        error=lambda: next(iter(reasons), None),
         interval=(1.0, 2.0),
+        despite=PlatformError,
     )

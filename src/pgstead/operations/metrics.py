@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import yaml
 
@@ -16,13 +16,9 @@ from pgstead.errors import ClientError, SpecError
 from pgstead.membership import METRICS_USER, LoadBalancer, PatroniMember
 from pgstead.monitoring.pages import merged
 from pgstead.operations.connect.endpoints import write_private
+from pgstead.operations.session import Session
 from pgstead.parallel import side_by_side
 from pgstead.spec.expansion import METRICS_PASSWORD
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from pgstead.operations.session import Session
 
 SECONDS = 15.0
 """How long a server may take for its page; PostgreSQL's counts everything that it has."""

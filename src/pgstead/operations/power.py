@@ -118,8 +118,7 @@ def start_servers(session: Session, machine: str, *services: str) -> None:
 
 def _systemctl(session: Session, machine: str, verb: str, services: tuple[str, ...]) -> None:
     done = session.platform.reach(machine).run(("systemctl", verb, *services), timeout=300.0)
-    if done.code != 0:
-        raise NotReady(f"cannot {verb} {', '.join(services)} of {machine}: {done.stderr.strip()}")
+    done.check(f"cannot {verb} {', '.join(services)} of {machine}", error=NotReady)
 
 
 def _layers(session: Session, names: tuple[str, ...]) -> list[list[str]]:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
 from pgstead.clusters.postgres import provider as postgres
@@ -26,15 +25,12 @@ from pgstead.modules.server_settings import ServerSettings, Written, problems
 from pgstead.operations.module_inputs import check_inputs
 from pgstead.operations.session import Session
 from pgstead.parallel import together
+from pgstead.reach.base import Reach
 from pgstead.render import conf_string
 from pgstead.spec.nearest import did_you_mean
 from pgstead.spec.parameters.checks import RENAMED
 from pgstead.spec.parameters.known import RESTART_PARAMETERS, every_parameter
 from pgstead.spec.source import TreePath
-
-if TYPE_CHECKING:
-    from pgstead.reach.base import Reach
-
 
 HINT = "No setting was changed. See https://www.postgresql.org/docs/current/runtime-config.html"
 

@@ -8,20 +8,16 @@ import posixpath
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead.agent.files.package_folder import version_of
 from pgstead.errors import SpecError, Unreachable
 from pgstead.machine import replace_tokens
 from pgstead.operations.offline import offline
 from pgstead.operations.placeholders import StandIns, written_addresses
-from pgstead.operations.session import open_session
+from pgstead.operations.session import Session, open_session
 from pgstead.operations.state.location import Machines
 from pgstead.platforms.base import ShowsTexts
 from pgstead.redaction import redact
-
-if TYPE_CHECKING:
-    from pgstead.operations.session import Session
 
 MARK = ".rendered"
 """Marks a folder that an earlier `render` wrote, and that may be overwritten."""

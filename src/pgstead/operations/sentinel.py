@@ -7,26 +7,23 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from pgstead.agent.hosts.disks import quoted
 from pgstead.computer import require_linux
 from pgstead.engine.state.lock import holder_of, is_free, lock
+from pgstead.engine.state.store import State
 from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import DRILL, Session
 from pgstead.operations.status.sentinel_events import log_file
-from pgstead.platforms.base import ReportsPower, SwitchesHosts
+from pgstead.platforms.base import Platform, Power, ReportsPower, SwitchesHosts
 from pgstead.render import render
 from pgstead.sentinel import service
 from pgstead.sentinel.events import Log
 from pgstead.sentinel.lock import FileHold
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import pause
-
-if TYPE_CHECKING:
-    from pgstead.engine.state.store import State
-    from pgstead.platforms.base import Platform, Power
 
 T = TypeVar("T")
 

@@ -7,10 +7,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import Protocol, Self, runtime_checkable
 
 from pgstead import agent
+from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import File
+from pgstead.run import tail
 
 _VARIABLE = re.compile(r"[A-Za-z_]\w*=.*", re.ASCII)
 
@@ -22,6 +24,23 @@ class Finished:
     code: int
     stdout: str
     stderr: str
+
+    def reason(self, lines: int = 0) -> str:
+        """Why it failed: its standard error, or only so many last `lines`; else its exit code."""
+        return tail(self.stderr, lines) or f"exit code {self.code}"
+
+    def check(
+        self,
+        what: str,
+        *,
+        lines: int = 0,
+        hint: str | None = None,
+        error: type[PgsteadError] = PlatformError,
+    ) -> Self:
+        """Itself if it succeeded. If not, raises that `error` with `what` and the `reason`."""
+        if self.code != 0:
+            raise error(f"{what}: {self.reason(lines)}", hint=hint)
+        return self
 
 
 def split_variables(argv: Sequence[str]) -> tuple[list[str], list[str]]:

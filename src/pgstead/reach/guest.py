@@ -15,7 +15,7 @@ from pgstead.agent.services.states import ServiceState
 from pgstead.errors import PlatformError
 from pgstead.machine import File, unit_of
 from pgstead.reach.base import Finished, named
-from pgstead.run import tail
+from pgstead.run import TAIL_LINES
 from pgstead.waiting import pause
 
 FOLLOW_SECONDS = 1.0
@@ -122,7 +122,7 @@ class GuestReach:
         words = script(agent.source("files/read.sh"), agent.source("files/read.py"), *paths)
         done = self.transport.execute(words, timeout=timeout)
         if done.code != 0:
-            raise self._odd(tail(done.stderr) or f"exit code {done.code}")
+            raise self._odd(done.reason(TAIL_LINES))
         lines = done.stdout.splitlines()
         if len(lines) != len(paths):
             raise self._odd(f"{len(lines)} files instead of {len(paths)}")
@@ -161,7 +161,7 @@ class GuestReach:
         try:
             said = json.loads(done.stdout)
         except ValueError:
-            why = tail(done.stderr, 1) or f"exit code {done.code}"
+            why = done.reason(1)
             raise PlatformError(f"systemd of {self.transport.machine}: {why}") from None
         return [ServiceState(**{**one, "name": units[one["name"]]}) for one in said]
 
@@ -217,9 +217,8 @@ def from_file(path: str, argv: Sequence[str]) -> list[str]:
 
 def write_failed(machine: str, path: str, done: Finished) -> PlatformError:
     """The error for a file that could not be written."""
-    why = tail(done.stderr, 3) or f"exit code {done.code}"
     return PlatformError(
-        f"{path} could not be written on machine {machine}: {why}",
+        f"{path} could not be written on machine {machine}: {done.reason(3)}",
         hint="the old file is unchanged",
     )
 

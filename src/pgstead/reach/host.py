@@ -97,11 +97,9 @@ class HostConnection:
         self._open()
         with self._sessions:
             argv = agent.command("files/receive.sh", path, checksum)
-            done = self._root(argv, timeout=timeout, file=file)
-        if done.code != 0:
-            raise PlatformError(
-                f"{file.name} could not be copied to host {self.login.name}: {done.stderr.strip()}",
-                hint="run the same command again",
+            what = f"{file.name} could not be copied to host {self.login.name}"
+            self._root(argv, timeout=timeout, file=file).check(
+                what, hint="run the same command again"
             )
 
     def close(self) -> None:

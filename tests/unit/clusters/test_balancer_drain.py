@@ -20,6 +20,7 @@ from pgstead.operations.session import Session, open_session
 from pgstead.operations.session.providers import real_providers
 from pgstead.operations.up import up
 from pgstead.platforms.memory import MemoryPlatform, MemoryProvider
+from pgstead.reach.base import Finished
 from support.asking import ASKING
 
 NAME = "load-balancer-1"
@@ -40,15 +41,15 @@ class Hosts:
     failure: str = ""
     done: list[str] = field(default_factory=list)
 
-    def run(self, machine: str, command: Sequence[str]) -> SimpleNamespace:
+    def run(self, machine: str, command: Sequence[str]) -> Finished:
         verb = command[-2]
         if verb == "count":
             count = {"sessions": self.sessions, "listening": True, "has_nft": self.has_nft}
-            return SimpleNamespace(code=0, stdout=json.dumps(count))
+            return Finished(0, json.dumps(count), "")
         if machine == NAME:
             self.done.append(verb)
         fails = verb == "begin" and self.failure
-        return SimpleNamespace(code=1 if fails else 0, stdout="{}", stderr=self.failure)
+        return Finished(1 if fails else 0, "{}", self.failure)
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import Directory, Machine, Software
 from pgstead.membership import EtcdMember, TlsClient
 from pgstead.platforms.base import Platform
-from pgstead.run import Finished
+from pgstead.reach.base import Finished
 
 MACHINE = Machine(
     "etcd-1",
@@ -43,7 +43,7 @@ class FakePlatform:
         return self
 
     def run(self, argv: list[str]) -> Finished:
-        return Finished(tuple(argv), 0 if self.data else 1, "", "")
+        return Finished(0 if self.data else 1, "", "")
 
     def keeps_data(self, machine: str) -> bool | None:
         assert not self.there, "what can be looked at is looked at"

@@ -7,8 +7,7 @@ from pgstead.clusters.patroni.steps import flush
 from pgstead.machine import path
 from pgstead.membership import PatroniMember, PostgresAccess, Role, TlsClient
 from pgstead.platforms.base import Platform
-from pgstead.reach.base import as_user
-from pgstead.run import Finished
+from pgstead.reach.base import Finished, as_user
 
 SYNCED = PatroniMember(
     "s",
@@ -34,7 +33,7 @@ class Machines:
 
     def run(self, argv: list[str], *, timeout: float) -> Finished:
         self.ran.append((self.machine, argv))
-        return Finished(tuple(argv), 0, "", "")
+        return Finished(0, "", "")
 
 
 def test_only_folders_that_were_filled_without_waiting_are_synced() -> None:

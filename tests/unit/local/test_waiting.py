@@ -133,3 +133,23 @@ def test_progress_is_put_into_words_as_far_as_it_is_known() -> None:
     assert progress_text(GB, 4 * GB, GB / 3600) == "1 GB of 4 GB, about 3 hours left"
     assert progress_text(GB, 4 * GB) == "1 GB of 4 GB"
     assert progress_text(5 * GB, 4 * GB, 1) == progress_text(5 * GB) == "5 GB"
+
+
+def test_an_expected_error_is_the_reason_and_any_other_ends_the_wait() -> None:
+    def refused() -> None:
+        raise ClientError("it refuses")
+
+    time = Time()
+    with pytest.raises(NotReady, match="waiting for it: it refuses") as late:
+        wait(
+            refused,
+            deadline=1,
+            what="it",
+            clock=time.clock,
+            sleep=time.sleep,
+            despite=ClientError,
+            hint="start it",
+        )
+    assert late.value.hint == "start it"
+    with pytest.raises(ClientError):
+        wait(refused, deadline=1, what="it", despite=NotReady)

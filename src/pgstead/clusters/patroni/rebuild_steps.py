@@ -199,20 +199,14 @@ class Data:
         """
         aside = f"{self.folder}{KEPT}{stamp()}"
         words = agent.command("rebuild/keep-data.sh", self.folder, aside, KEPT)
+        hint = "nothing was removed; make room on that disk, or copy the folder elsewhere"
         done = self._run(words, "to be kept")
-        if done.code != 0:
-            raise PlatformError(
-                f"the old data in {self.folder} cannot be kept: {done.stderr.strip()}",
-                hint="nothing was removed; make room on that disk, or copy the folder elsewhere",
-            )
-        return done.stdout.strip()
+        return done.check(f"the old data in {self.folder} cannot be kept", hint=hint).stdout.strip()
 
     def remove(self) -> None:
         """Remove the folder of a member whose Patroni is down; its files are kept elsewhere."""
         words = agent.command("rebuild/remove-data.sh", self.folder)
-        done = self._run(words, "to be removed", DELETING)
-        if done.code != 0:
-            raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
+        self._run(words, "to be removed", DELETING).check(f"{self.folder} cannot be removed")
 
     def shut_down_at(self) -> tuple[int, int] | None:
         """Timeline and position of the last checkpoint, if it is a primary's clean shutdown."""
@@ -228,9 +222,8 @@ class Data:
     def empty_tablespaces(self) -> None:
         """Delete their files, while Patroni is down: a new copy needs empty folders."""
         words = agent.command("rebuild/empty-tablespaces.sh", self.folder)
-        if (done := self._run(words, "to lose its tablespaces")).code != 0:
-            reason = done.stderr.strip()
-            raise PlatformError(f"the tablespaces of {self.folder} cannot be emptied: {reason}")
+        done = self._run(words, "to lose its tablespaces")
+        done.check(f"the tablespaces of {self.folder} cannot be emptied")
 
     def _examine(self, *leader: str) -> Any:
         words = agent.command("rebuild/main.py", self.programs, self.folder, *leader)

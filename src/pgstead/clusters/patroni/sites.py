@@ -93,18 +93,14 @@ def wait_copied(platform: Platform, scope: PatroniScope) -> None:
         failed = failures()
         known = min(known, len(failed))
         if len(failed) >= known + _ATTEMPTS:
-            raise NotReady(f"the copy for {scope.name} fails: {failed[-1].strip()}")
+            raise NotReady(f"the copy for {scope.name} fails: {failed[-1].strip()}", hint=hint)
         return False
 
-    what = f"{scope.name} to copy the other site's data"
-    progress = work.of_scope(scope)
-    try:
-        wait(
-            copied,
-            deadline=FIRST_START_SECONDS,
-            what=what,
-            interval=(0.5, LOOKS),
-            progress=progress,
-        )
-    except NotReady as error:
-        raise NotReady(error.message, hint=hint) from None
+    wait(
+        copied,
+        deadline=FIRST_START_SECONDS,
+        what=f"{scope.name} to copy the other site's data",
+        interval=(0.5, LOOKS),
+        progress=work.of_scope(scope),
+        hint=hint,
+    )

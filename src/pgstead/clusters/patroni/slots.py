@@ -326,17 +326,14 @@ def wait_copied(scope: PatroniScope) -> None:
 
 def _wait_copies(scope: PatroniScope, members: Collection[str], *, usable: bool = False) -> None:
     machines = [machine for machine, one in scope.members.items() if one.name in members]
-    try:
-        wait(
-            lambda: not look(scope).lacking(machines, usable=usable),
-            deadline=COPY_SECONDS,
-            what="the standbys to copy the replication slots",
-            error=lambda: "; ".join(look(scope).lacking(machines, usable=usable)),
-            interval=(0.5, 2.0),
-        )
-    except NotReady as error:
-        hint = f"let the slot's subscriber catch up and try again; or {how_to_drop('NAME')}"
-        raise NotReady(error.message, hint=hint) from None
+    wait(
+        lambda: not look(scope).lacking(machines, usable=usable),
+        deadline=COPY_SECONDS,
+        what="the standbys to copy the replication slots",
+        error=lambda: "; ".join(look(scope).lacking(machines, usable=usable)),
+        interval=(0.5, 2.0),
+        hint=f"let the slot's subscriber catch up and try again; or {how_to_drop('NAME')}",
+    )
 
 
 def after_switchover(scope: PatroniScope, former: str) -> None:

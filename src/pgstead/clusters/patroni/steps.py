@@ -424,6 +424,4 @@ def _sync(platform: Platform, folders: Mapping[str, str]) -> None:
         reach = platform.reach(machine)
         argv, what = as_user("postgres", ["sync", "-f", path(folder)]), f"the data of {machine}"
         done = run_patiently(reach, argv, path(folder), what=what, stage=WRITING)
-        if done.code != 0:
-            there = real_path(reach, folder)
-            raise NotReady(f"{machine}: `sync -f {there}`: {done.stderr.strip()}")
+        done.check(f"{machine}: `sync -f {real_path(reach, folder)}`", error=NotReady)

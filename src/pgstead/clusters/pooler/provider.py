@@ -166,8 +166,6 @@ def _await_logins(target: Target, previous: Previous, login: Login) -> None:
         wait(loaded, deadline=CONSOLE_SECONDS, what=pooler)
     except NotReady:
         return
-    try:
-        what = f"{pooler} to read the roles from PostgreSQL"
-        wait(is_current, deadline=LOGINS_SECONDS, what=what, interval=(0.1, 0.5))
-    except NotReady as error:
-        raise NotReady(error.message, hint="`pgstead logs` of its machine shows why") from None
+    what = f"{pooler} to read the roles from PostgreSQL"
+    hint = "`pgstead logs` of its machine shows why"
+    wait(is_current, deadline=LOGINS_SECONDS, what=what, interval=(0.1, 0.5), hint=hint)

@@ -62,4 +62,4 @@ def _ask(platform: Platform, machine: Machine, verb: str) -> dict[str, Any]:
     try:
         return dict(json.loads(done.stdout))
     except ValueError:
-        return {"error": done.stderr.strip().rpartition("\n")[2] or f"exit code {done.code}"}
+        return {"error": done.reason(1)}

@@ -118,4 +118,4 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
         done = reach.run(as_user("postgres", words), timeout=SECONDS + 60.0)
     except PgsteadError as error:
         return error.message
-    return "" if done.code == 0 else done.stderr.strip() or f"exit code {done.code}"
+    return "" if done.code == 0 else done.reason()

@@ -90,7 +90,7 @@ def try_out(reach: Reach, folder: str, settings: Settings) -> tuple[Complaint, .
     """
     done = _run(reach, [folder, "start" if settings.start else "values"], settings.text)
     if done.code != 0:
-        raise PlatformError(tail(done.stderr, 3) or f"exit code {done.code}")
+        raise PlatformError(done.reason(3))
     known, refused, words = f"\n{done.stdout}".partition("\nrefused\n")
     if not refused:
         known, _, words = known.partition("\nstarted\n")

@@ -157,20 +157,15 @@ class Shutdown:
             _stop(server, host)
 
     def _wait_last_record(self) -> None:
-        try:
-            wait(
-                self.here.has_shutdown,
-                deadline=promotion.CHANGE_SECONDS,
-                what="the source's shutdown checkpoint",
-                interval=promotion.QUICKLY,
-            )
-        except NotReady as error:
-            raise NotReady(
-                error.message,
-                hint="no server takes writes, and nothing is lost. If the source is still shutting"
-                " down, run the command again. To go on there, delete standby.signal in its data"
-                " folder, and start it",
-            ) from None
+        wait(
+            self.here.has_shutdown,
+            deadline=promotion.CHANGE_SECONDS,
+            what="the source's shutdown checkpoint",
+            interval=promotion.QUICKLY,
+            hint="no server takes writes, and nothing is lost. If the source is still shutting"
+            " down, run the command again. To go on there, delete standby.signal in its data"
+            " folder, and start it",
+        )
 
     def _stop_standbys(self, hosts: Iterable[str]) -> None:
         def stop(host: str) -> None:

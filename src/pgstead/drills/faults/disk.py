@@ -7,7 +7,7 @@ from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import SingleFault, Struck, ending, strike
 from pgstead.drills.faults.repair import ReleaseDisk, Remove, hanging_disk
-from pgstead.errors import PlatformError, Refused
+from pgstead.errors import Refused
 from pgstead.machine import Machine, path
 
 SMALL = 10 * 2**30
@@ -30,8 +30,7 @@ def _fill(cluster: DrilledCluster) -> Struck:
     def fill() -> None:
         words = agent.command("disks/fill.py", ballast)
         done = cluster.platform.reach(machine).run(words, timeout=FILLING)
-        if done.code != 0:
-            raise PlatformError(f"{machine}: cannot fill {place}: {done.stderr.strip()}")
+        done.check(f"{machine}: cannot fill {place}")
 
     what, undos = f"filled {place} on {machine}", [Remove(machine, ballast)]
     return strike(cluster, what, ending(fill), undos=undos, hold=LASTS)
@@ -45,9 +44,7 @@ def _own_file_system(cluster: DrilledCluster) -> str:
     """Where the leader's data is mounted. Raises `Refused` if that is shared, or too large."""
     machine = cluster.machines[cluster.leader]
     words = ["df", "--output=size,target", "--block-size=1", _data_folder(machine), path("/")]
-    done = cluster.platform.reach(machine.name).run(words)
-    if done.code != 0:
-        raise PlatformError(f"{machine.name}: {done.stderr.strip()}")
+    done = cluster.platform.reach(machine.name).run(words).check(machine.name)
     (size, place), (_, everything) = (line.split(None, 1) for line in done.stdout.splitlines()[1:])
     if place == everything:
         raise Refused(f"the data of {machine.name} has no file system of its own: it is on {place}")

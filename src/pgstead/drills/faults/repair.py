@@ -14,7 +14,7 @@ from pydantic import AfterValidator
 
 from pgstead import agent
 from pgstead.engine.state.records import decode
-from pgstead.errors import PgsteadError, PlatformError
+from pgstead.errors import PgsteadError
 from pgstead.machine import path
 from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Platform
@@ -160,8 +160,7 @@ class Remove:
 
     def undo(self, platform: Platform) -> None:
         done = platform.reach(self.machine).run(["rm", "-f", "--", self.path])
-        if done.code != 0:
-            raise PlatformError(f"{self.machine}: cannot remove {self.path}: {done.stderr.strip()}")
+        done.check(f"{self.machine}: cannot remove {self.path}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,9 +183,7 @@ class ReleaseDisk:
 def hanging_disk(platform: Platform, machine: str, verb: str, *arguments: str) -> None:
     """Run `agent/drills/hanging_disk.py` on a machine. Raises `PlatformError`."""
     argv = agent.command("drills/hanging_disk.py", verb, path("/run/drill-disk"), *arguments)
-    done = platform.reach(machine).run(argv)
-    if done.code != 0:
-        raise PlatformError(f"{machine}: {done.stderr.strip()}")
+    platform.reach(machine).run(argv).check(machine)
 
 
 KINDS: Mapping[str, type[Undo]] = {

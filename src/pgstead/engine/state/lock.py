@@ -213,12 +213,8 @@ class FileLocking:
     def _try_once(self, holder: Holder) -> Lock | None:
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
         held = FileLock(self._path, descriptor)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(descriptor)
-            return None
-        if not held.still_held():  # the file was removed between open and flock
+        # The file may have been removed between open and flock.
+        if not (try_lock(descriptor, fcntl.LOCK_EX) and held.still_held()):
             os.close(descriptor)
             return None
         held.write(holder)
@@ -240,12 +236,9 @@ class FileLocking:
         except FileNotFoundError:
             return True
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return False
+            return try_lock(descriptor, fcntl.LOCK_SH)
         finally:
             os.close(descriptor)
-        return True
 
     def force(self) -> None:
         """Remove the file: the next command locks a new one, and the holder sees that it lost."""
@@ -309,6 +302,15 @@ class NoLock:
 
     def release(self) -> None:
         """Nothing to do."""
+
+
+def try_lock(descriptor: int, kind: int) -> bool:
+    """Lock an open file as flock(2) does, without waiting; False if another process holds it."""
+    try:
+        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def _is_running(pid: int) -> bool:

@@ -262,12 +262,12 @@ class Ends:
         given = json.dumps({"data": path(self._beside_data(machine)), **options})
         words = [python(self.session.facts), *agent.command("imports/dump.py", verb, given)[1:]]
         done = self.session.platform.reach(machine).run(words, timeout=LONGEST)
-        if done.code != 0:
-            raise CommandFailed(
-                f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}",
-                hint="correct that, and run the same command again; `pgstead import --back` undoes"
-                " what was done",
-            )
+        done.check(
+            machine,
+            hint="correct that, and run the same command again; `pgstead import --back` undoes"
+            " what was done",
+            error=CommandFailed,
+        )
         return json.loads(done.stdout)
 
     def clean_machines(self) -> None:

@@ -24,7 +24,6 @@ from pgstead.parallel import for_each
 from pgstead.platforms.base import Found, HasLabels
 from pgstead.platforms.guests.keys import MATERIAL
 from pgstead.reach.guest import from_file
-from pgstead.run import tail
 
 if TYPE_CHECKING:
     from pgstead import spec
@@ -48,12 +47,8 @@ def _command(stack: str, words: Sequence[str]) -> list[str]:
 
 
 def _output(name: str, done: Finished) -> str:
-    if done.code != 0:
-        raise PlatformError(
-            f"{name} cannot keep the state in {FOLDER}: {tail(done.stderr, 2)}",
-            hint="check that its disk has room, and can be written",
-        )
-    return done.stdout
+    hint = "check that its disk has room, and can be written"
+    return done.check(f"{name} cannot keep the state in {FOLDER}", lines=2, hint=hint).stdout
 
 
 @dataclass

@@ -214,9 +214,7 @@ class Members:
             }
         words = [python(session.facts), "-B", path(program), verb, json.dumps(options)]
         done = session.platform.reach(machine).run(words, timeout=LONGEST)
-        if done.code != 0:
-            raise NotReady(f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}")
-        return json.loads(done.stdout)
+        return json.loads(done.check(machine, error=NotReady).stdout)
 
     def _call_all(self, verb: str, machines: Iterable[str] | None = None, **more: Any) -> Any:
         names = self.everyone if machines is None else machines

@@ -292,8 +292,7 @@ class _Upgrade:
         """Reload a service, and wait until the installed version answers."""
         platform, name = self.session.platform, machine.name
         done = platform.reach(name).run(("systemctl", "reload", service), timeout=60.0)
-        if done.code != 0:
-            raise PlatformError(f"cannot reload {service} of {name}: {done.stderr.strip()}")
+        done.check(f"cannot reload {service} of {name}")
 
         def is_new() -> bool:
             seen = versions.look(platform, [machine], {}, seconds=SECONDS).get(name, ())

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, ip_address
 
 from pgstead import agent
-from pgstead.errors import PgsteadError, PlatformError, Refused
+from pgstead.errors import PgsteadError, Refused
 from pgstead.platforms.faults import Breakage, Cut, Process
 from pgstead.reach.base import Finished, Reach
 
@@ -81,10 +81,7 @@ class GuestBreaking:
         self._done(machine, ["python3", "-c", _SET_CLOCK, repr(time.time())])
 
     def _done(self, machine: str, argv: list[str]) -> Finished:
-        done = self.reach(machine).run(argv, timeout=SECONDS)
-        if done.code != 0:
-            raise PlatformError(f"{machine}: {argv[0]} failed: {done.stderr.strip()}")
-        return done
+        return self.reach(machine).run(argv, timeout=SECONDS).check(f"{machine}: {argv[0]} failed")
 
 
 def rules(cut: Cut) -> str:

@@ -146,17 +146,13 @@ def find_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str
     """
     pip = [*_pip(venv, "download"), "--quiet", "--no-deps", requirement(version)]
     words = [*through(proxy), *agent.command("packages/in-temporary-folder.sh", *pip)]
-    done = reach.run(words, timeout=LIST_SECONDS)
-    if done.code != 0:
-        raise PlatformError(f"{machine}: pip: {tail(done.stderr, 2)}")
+    reach.run(words, timeout=LIST_SECONDS).check(f"{machine}: pip", lines=2)
 
 
 def upgrade_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str | None) -> None:
     """Install that version of Patroni; what runs has all of its modules in memory."""
     words = [*through(proxy), *_pip(venv), "--quiet", "--upgrade", requirement(version)]
-    done = reach.run(words, timeout=INSTALL_SECONDS)
-    if done.code != 0:
-        raise PlatformError(f"{machine}: pip: {tail(done.stderr, 2)}")
+    reach.run(words, timeout=INSTALL_SECONDS).check(f"{machine}: pip", lines=2)
 
 
 def _pip(venv: str, verb: str = "install") -> list[str]:

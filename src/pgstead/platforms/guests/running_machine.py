@@ -35,8 +35,7 @@ _PORT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv
 def restart(reach: Reach, machine: str, service: str) -> None:
     """Restart one service of a machine. Raises `PlatformError` if it does not start again."""
     done = reach.run(["systemctl", "restart", f"{service}.service"], timeout=RESTART_SECONDS)
-    if done.code != 0:
-        raise PlatformError(f"{service} of {machine} did not restart: {done.stderr.strip()}")
+    done.check(f"{service} of {machine} did not restart")
 
 
 class RunningMachine:
@@ -156,9 +155,7 @@ class RunningMachine:
 
     def _change_paths(self, program: str, words: Iterable[str]) -> None:
         """The program's own error names the path and the reason."""
-        done = self.way.run(agent.command(program, *words))
-        if done.code != 0:
-            raise PlatformError(f"{self.name}: {done.stderr.strip() or f'exit code {done.code}'}")
+        self.way.run(agent.command(program, *words)).check(self.name)
 
     def push_units(self, services: Iterable[str]) -> None:
         """Write those services' units."""
@@ -247,14 +244,10 @@ def _succeeds(reach: Reach, words: Sequence[str], seconds: float) -> bool:
 
 def wait_answers(reach: Reach, name: str, seconds: float) -> None:
     """Wait until the machine can be reached. Raises `NotReady` with the last reason."""
-    reasons = [""]
-
-    def look() -> bool:
-        try:
-            return reach.run(["true"], timeout=10).code == 0
-        except PgsteadError as error:
-            reasons[:] = [error.message]
-            return False
-
-    what = f"{name} to answer"
-    wait(look, deadline=seconds, what=what, error=lambda: reasons[0], interval=POLL)
+    wait(
+        lambda: reach.run(["true"], timeout=10).code == 0,
+        deadline=seconds,
+        what=f"{name} to answer",
+        interval=POLL,
+        despite=PgsteadError,
+    )

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from pgstead import agent
-from pgstead.errors import PlatformError, Unreachable
+from pgstead.errors import Unreachable
 from pgstead.platforms.hosts.places import Places, recorded_places
 from pgstead.reach.guest import GuestReach
 
@@ -96,7 +96,4 @@ def _described(stack: str, place: Mapping[str, Any], services: Sequence[str]) ->
 
 def _ask(way: GuestReach, verb: str, machines: object, seconds: float) -> list[Any]:
     done = way.run(agent.command("hosts/disks.py", verb, json.dumps(machines)), timeout=seconds)
-    if done.code != 0:
-        said = done.stderr.strip().rpartition("\n")[2] or f"exit code {done.code}"
-        raise PlatformError(f"host {way.transport.machine}: {said}")
-    return list(json.loads(done.stdout))
+    return list(json.loads(done.check(f"host {way.transport.machine}", lines=1).stdout))

@@ -72,12 +72,10 @@ def survey(names: Sequence[str], ways: Mapping[str, GuestReach]) -> Survey:
                 told = ways[host].run(agent.command("hosts/system.sh"), timeout=SECONDS).stdout
                 if words := System.parse(told).refusal(f"host {host}"):
                     return PlatformError(words)
+            hint = f"on {host}: apt-get install python3 iproute2"
+            done.check(f"host {host} cannot list its addresses", lines=1, hint=hint)
         except PgsteadError as error:
             return error
-        if done.code != 0:
-            said = done.stderr.strip().rpartition("\n")[2]
-            hint = f"on {host}: apt-get install python3 iproute2"
-            return PlatformError(f"host {host} cannot list its addresses: {said}", hint=hint)
         return dict(json.loads(done.stdout))
 
     with ThreadPoolExecutor(len(ways), thread_name_prefix="resolve") as pool:

@@ -260,17 +260,14 @@ class HostsPlatform:
         except PlatformError:
             self.deployment.connection(login).close()
             raise
-        if done.code != 0:
-            raise PlatformError(f"host {host}: {done.stderr.strip()}")
-        return done.stdout.strip()
+        return done.check(f"host {host}").stdout.strip()
 
     def reboot(self, host: str) -> None:
         """Have the host reboot; the connection to it ends."""
         login = self.deployment.login(host)
         with suppress(Unreachable):  # it may be gone before it has answered
             done = self.deployment.on_host(login).run(["systemctl", "reboot"])
-            if done.code != 0:
-                raise PlatformError(f"host {host} does not reboot: {done.stderr.strip()}")
+            done.check(f"host {host} does not reboot")
         self.deployment.connection(login).close()
 
     def power_from_outside(self, machine: str) -> Power:

@@ -123,18 +123,13 @@ class HostPower:
         began = time.monotonic()
         self._run("off", host, OFF_SECONDS)
         left = max(1.0, OFF_SECONDS - (time.monotonic() - began))
-        last = ""
-
-        def is_off() -> bool:
-            nonlocal last
-            try:
-                return not self._has_power(host)
-            except PlatformError as error:  # maybe it says "stopping"
-                last = error.message
-                return False
-
-        what = f"host {host} to be off"
-        wait(is_off, deadline=left, what=what, error=lambda: last, interval=(0.1, 1.0))
+        wait(
+            lambda: not self._has_power(host),
+            deadline=left,
+            what=f"host {host} to be off",
+            interval=(0.1, 1.0),
+            despite=PlatformError,  # maybe it says "stopping"
+        )
 
     def switch_on(self, machine: str) -> None:
         """Switch the machine's host on; its servers start when it has booted."""

@@ -248,9 +248,7 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
             "mark": f"/pgstead_{deployment.stack}_",
         }
         done = way.run(agent.command("hosts/check_ports.py", json.dumps(asked)), timeout=SECONDS)
-        if done.code != 0:
-            raise PlatformError(f"host {host} cannot be checked: {done.stderr.strip()}")
-        told = json.loads(done.stdout)
+        told = json.loads(done.check(f"host {host} cannot be checked").stdout)
         listeners = {int(port): str(who) for port, who in told["listeners"].items()}
         own, absent = addresses[host], tuple(told["absent"])
         peer = own.private_address or own.address

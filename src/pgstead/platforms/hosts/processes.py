@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 
 from pgstead import agent
-from pgstead.errors import PlatformError, Refused
+from pgstead.errors import Refused
 from pgstead.platforms.base import Power
 from pgstead.platforms.cloud_init.units import UNITS
 from pgstead.platforms.faults import Process
@@ -108,8 +108,5 @@ class Processes:
         self._done(["systemctl", words[0], *units], STOP_SECONDS)
 
     def _done(self, argv: list[str], seconds: float = SECONDS) -> Finished:
-        done = self.host.run(argv, timeout=seconds)
-        if done.code != 0:
-            what = " ".join(argv[:2]) if argv[0] == "systemctl" else argv[0]
-            raise PlatformError(f"{self.machine}: {what} failed: {done.stderr.strip()}")
-        return done
+        what = " ".join(argv[:2]) if argv[0] == "systemctl" else argv[0]
+        return self.host.run(argv, timeout=seconds).check(f"{self.machine}: {what} failed")

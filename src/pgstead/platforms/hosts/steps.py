@@ -10,7 +10,7 @@ from pathlib import Path
 from pgstead import agent
 from pgstead.agent.on_call.cards import CARDS, COMMAND
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
-from pgstead.errors import PlatformError, Unreachable
+from pgstead.errors import Unreachable
 from pgstead.machine import File, Machine, OnChange
 from pgstead.parallel import side_by_side
 from pgstead.platforms.base import KEPT, stamp
@@ -175,19 +175,13 @@ def _on_all(deployment: Deployment, script: str, *words: str) -> tuple[Path, ...
 
 
 def _run(way: GuestReach, argv: list[str], seconds: float = 60.0) -> Finished:
-    return _checked(way, way.run(argv, timeout=seconds))
+    return way.run(argv, timeout=seconds).check(f"host {way.transport.machine}")
 
 
 def _remove_from(way: GuestReach, folder: str, argv: list[str]) -> Finished:
     what = f"the files in {folder} on {way.transport.machine}"
-    return _checked(way, run_patiently(way, argv, folder, what=what, stage=DELETING))
-
-
-def _checked(way: GuestReach, done: Finished) -> Finished:
-    if done.code != 0:
-        host = way.transport.machine
-        raise PlatformError(f"host {host}: {done.stderr.strip() or f'exit code {done.code}'}")
-    return done
+    done = run_patiently(way, argv, folder, what=what, stage=DELETING)
+    return done.check(f"host {way.transport.machine}")
 
 
 ASIDE = "kept"

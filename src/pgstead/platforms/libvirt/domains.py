@@ -7,7 +7,7 @@ from xml.etree.ElementTree import Element
 
 import libvirt
 
-from pgstead.errors import NotReady, PlatformError
+from pgstead.errors import PlatformError
 from pgstead.platforms.libvirt import metadata
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.domain_xml import parsed, wires
@@ -118,15 +118,15 @@ def shut_down(host: Host, domain: Any, seconds: float) -> None:
         looks += 1
         return False
 
-    what = f"{name} on {host.name} to shut down"
     with explained(f"shutdown of {name}", host.name):
-        try:
-            wait(is_off, deadline=seconds, what=what, error=lambda: refused, interval=(0.1, 1.0))
-        except NotReady as error:
-            raise NotReady(
-                error.message,
-                hint=f"see `virsh console {name}`; `virsh destroy {name}` forces it off",
-            ) from None
+        wait(
+            is_off,
+            deadline=seconds,
+            what=f"{name} on {host.name} to shut down",
+            error=lambda: refused,
+            interval=(0.1, 1.0),
+            hint=f"see `virsh console {name}`; `virsh destroy {name}` forces it off",
+        )
 
 
 def _ask_to_shut_down(domain: Any) -> str:
