@@ -25,6 +25,7 @@ class Server:
     status: str
     sessions: int
     total_sessions: int
+    check: str
     changed_seconds: int | None = None
     weight: int | None = None
     address: str = ""
@@ -67,6 +68,7 @@ def _server(row: Mapping[str, str | None]) -> Server:
         row.get("status") or "",
         _number(row, "scur") or 0,
         _number(row, "stot") or 0,
+        row.get("check_status") or "",
         _number(row, "lastchg"),
         _number(row, "weight"),
         (row.get("addr") or "").rpartition(":")[0].strip("[]"),

@@ -287,6 +287,5 @@ def why_unshared(platform: Platform, state: State) -> str:
 
 def is_unreachable(platform: Platform) -> bool:
     """Whether pgstead has no way into the machines."""
-    if isinstance(platform, OpenStackPlatform):
-        return platform.delivery == "user_data"
-    return isinstance(platform, LibvirtPlatform) and platform.reach == "none"
+    in_user_data = getattr(platform, "delivery", None) == "user_data"
+    return in_user_data or getattr(platform, "reach", None) == "none"

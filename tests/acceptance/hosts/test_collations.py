@@ -93,7 +93,8 @@ def test_a_standby_whose_libc_is_upgraded_while_it_runs_gets_no_reads(
     install_libc(host_of(lab, stack, first), NEWER)
     await_tags(stack, {first: "different", second: "same"})
     servers = members(stack)
-    assert [servers.api(one)._yes("/replica") for one in (first, second)] == [False, True]
+    answers = [servers.api(member)._probe("/replica") for member in (first, second)]
+    assert [answer and answer.ok for answer in answers] == [False, True]
     ((machine, words),) = differing(stack).items()
     assert machine == first
     assert f"database archive (the default collation was {libc} and is {NEWER})" in words

@@ -168,6 +168,7 @@ def test_every_program_that_the_code_names_exists_and_none_is_unused() -> None:
     assert not [name for name in named if not (AGENT / name).exists()]
     scripts = "".join((AGENT / name).read_text() for name in names("*.sh*"))
     named |= {f"{a}/{b}.py" for a, b in re.findall(r"from pgstead\.agent\.(\w+)\.(\w+) ", code)}
+    named |= {f"load_balancer/{name}.j2" for name in re.findall(r'"/etc/haproxy/(\w+\.lua)"', code)}
     unnamed = set(names("[!_]*.*")) - named
     assert not [name for name in unnamed if f"/{Path(name).name}" not in scripts]
 

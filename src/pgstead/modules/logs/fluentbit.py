@@ -40,6 +40,8 @@ DEFAULTS = f"{CUSTOMIZATION}/default-config"
 POSITIONS = "/var/lib/fluent-bit"
 BUFFER = f"{POSITIONS}/buffer"
 VARIABLES = "fluent-bit-variables.conf.j2"
+_INSTALLER = "logs/install-fluent-bit.sh.j2"
+_PACKAGES = ("ca-certificates", "curl", "gpg")
 
 
 class Metrics(Model):
@@ -150,7 +152,7 @@ def fluentbit_software(
     logs = variables.tag, service
     exporter = variables.node_exporter_tag, NODE_EXPORTER
     return combine(
-        installation(NAME, PROGRAM, ("ca-certificates", "curl", "gpg")) if install else Software(),
+        installation(NAME, _INSTALLER, PROGRAM, _PACKAGES) if install else Software(),
         Software(
             directories=(
                 Directory("/etc/fluent-bit", mode=0o755),

@@ -93,7 +93,8 @@ def fluentd_software(
         # A custom buffer in memory holds up to 512 MiB by default.
         services=(log_service(NAME, command, memory=1024, stop_seconds=30),),
     )
-    return combine(installation(NAME, PROGRAM, PACKAGES) if install else Software(), owned)
+    installed = installation(NAME, "logs/install-fluentd.sh.j2", PROGRAM, PACKAGES)
+    return combine(installed, owned) if install else owned
 
 
 def _configuration(variables: Fluentd, machine: str, service: str) -> File:

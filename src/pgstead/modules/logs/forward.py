@@ -83,13 +83,13 @@ def require_forward(forward: Forward, *place: str) -> None:
         raise problem("is required where logs are forwarded", *place, lacking[0])
 
 
-def installation(name: str, program: str, packages: Iterable[str]) -> Software:
+def installation(name: str, template: str, program: str, packages: Iterable[str]) -> Software:
     """The script that installs a forwarder as `program`, and the packages that it needs."""
     install = step(f"install-{name}", creates=program)
     return Software(
         packages=tuple(map(Package, packages)),
         directories=folders(),
-        files=(script(f"logs/install-{name}.sh.j2", program=path(program)),),
+        files=(script(template, program=path(program)),),
         setup=(replace(install, trial=(path(program), "--version")),),
     )
 
