@@ -16,6 +16,7 @@ def stack(folder: Path) -> Iterator[Stack]:
     parameters = {
         "max_connections": 50,
         "max_prepared_transactions": 5,
+        "max_standby_streaming_delay": "2min",  # so that a switchover ends a report, however slow
         "pg_stat_statements.track_utility": "on",  # so that `inspect` has passwords to hide
     }
     databases = {"app": {"extensions": ["pg_stat_statements"]}}
