@@ -114,6 +114,7 @@ def await_reports(session: Session, plan: Plan) -> None:
     started = {
         change.name
         for change in plan.pending
+        if change.kind == MACHINE
         if change.action in (Action.CREATE, Action.REPLACE)
         or change.changed.keys() & {f"service:{AGENT}", f"{RUNNING}{AGENT}"}
     }
