@@ -117,7 +117,8 @@ class MemoryProvider:
 VERSIONS = {"postgresql": "17.0", "etcd": "3.5.21", "haproxy": "3.0.0", "patroni": "4.0.4"}
 """The versions that this platform's machines claim to run."""
 
-NETWORK = ipaddress.ip_network("10.0.0.0/8")
+NETWORK = ipaddress.ip_network("127.255.0.0/16")
+"""Commands such as `status` connect to these addresses: they must be no other computer's."""
 
 
 class MemoryPlatform:
@@ -134,7 +135,7 @@ class MemoryPlatform:
         return Facts(self.kind, VERSIONS)
 
     def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:
-        """The next addresses of a private network."""
+        """The next free addresses."""
         used = set(taken.values())
         unused = (address for address in map(str, NETWORK.hosts()) if address not in used)
         return dict(zip(machines, unused, strict=False))
