@@ -10,6 +10,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from pgstead.waiting import wait
@@ -19,6 +20,14 @@ from support.pooled_cluster import PooledCluster
 from support.processes import living, tell, those
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(1800)]
+
+
+@pytest.fixture(autouse=True)
+def _subscriber_has_caught_up(cluster: PooledCluster) -> None:
+    """A member that was rewound lacks the WAL of an unread slot, and a switchover waits for it."""
+    admin = cluster.stack.dsn("--admin", "--database", "app", "--with-password")
+    with psycopg.connect(admin) as session:
+        session.execute("SELECT pg_replication_slot_advance('copy', pg_current_wal_lsn())")
 
 
 def pgstead(held: Held) -> None:
