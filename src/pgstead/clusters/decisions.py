@@ -12,7 +12,7 @@ from pgstead.waiting import wait
 
 
 class Decision(Protocol):
-    """What `etcd_membership.Next` and `rolling.Next` have in common."""
+    """What `etcd.membership.Next` and `patroni.rolling_restart.Next` have in common."""
 
     @property
     def do(self) -> str:

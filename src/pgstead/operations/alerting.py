@@ -85,7 +85,7 @@ ALONE = 60.0
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """A stack without its state: implements `session.StackView`."""
+    """A stack without its state: implements `StackView`."""
 
     stack: service.Watched
     platform: Platform

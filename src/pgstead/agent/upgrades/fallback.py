@@ -307,7 +307,7 @@ FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' \gexec
 class WayBack(Upgrade):
     """One member of a cluster that is upgraded with a way back.
 
-    Of the options, `way` is a `clusters.way_back.WayBack`, and `machine` this member.
+    Of the options, `way` is a `clusters.upgrades.fallback.WayBack`, and `machine` this member.
     """
 
     UNLOCKED = (*Upgrade.UNLOCKED, "look")

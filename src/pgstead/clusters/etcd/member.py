@@ -53,7 +53,7 @@ class EtcdMachines:
         return client.health(member.address, member.client_port).serves
 
     def create(self, resource: Resource, machine: Machine, recorded: Recorded | None) -> Steps:
-        """Steps until it is a voting member that serves; see `etcd_membership.join`."""
+        """Steps until it is a voting member that serves; see `membership.join`."""
         member = machine.membership
         assert isinstance(member, EtcdMember)  # noqa: S101 - the caller looked
         if self._first_time(member):

@@ -72,7 +72,7 @@ def ready(scope: PatroniScope) -> Next:
 
 
 def wait_ready(scope: PatroniScope, *, attempts: Attempts, words: Callable[[], str] = str) -> None:
-    """Return once the cluster is `ready`; for `words` see `deciding.wait_until_decided`.
+    """Return once the cluster is `ready`; for `words` see `wait_until_decided`.
 
     Raises `NotReady` at once where PostgreSQL does not start with its settings.
     """
@@ -148,7 +148,7 @@ def wait_serving(
     words: Callable[[], str] = str,
     or_failed: bool = False,
 ) -> None:
-    """Return once that member leads or streams; for `words` see `deciding.wait_until_decided`."""
+    """Return once that member leads or streams; for `words` see `wait_until_decided`."""
 
     def decide() -> Next:
         view = patroni_view.look(scope)
@@ -187,7 +187,7 @@ def _others_serve(scope: PatroniScope, name: str) -> bool:
 def restart_member(scope: PatroniScope, name: str) -> None:
     """Restart that member's PostgreSQL if a restart is pending; return once it serves.
 
-    Also returns when it clearly does not start: `rolling` decides what to do then.
+    Also returns when it clearly does not start: `rolling_restart` decides what to do then.
     """
     client = _api(scope, name)
     status = client.status()
@@ -349,7 +349,7 @@ def make_way(
     keeps_leading: bool = False,
     preferred: frozenset[str] = frozenset(),
 ) -> Steps:
-    """Steps until that member may be stopped for a moment; see `rolling.disturb`."""
+    """Steps until that member may be stopped for a moment; see `rolling_restart.disturb`."""
 
     def decide() -> Next:
         view = patroni_view.look(scope)
@@ -360,7 +360,7 @@ def make_way(
 
 
 def make_rest(scope: PatroniScope, name: str) -> Steps:
-    """Steps until that member may be stopped for as long as it takes; see `rolling.rest`."""
+    """Steps until that member may be stopped for any length of time; see `rolling_restart.rest`."""
     yield from _until_go(
         scope, f"stopping {name}", lambda: rolling_restart.rest(patroni_view.look(scope), name)
     )

@@ -202,7 +202,7 @@ def apt_of(host: str, way: GuestReach) -> Iterator[AptOfHost]:
         ).about("platform.packages")
     done = way.run(agent.command("packages/export-apt.sh"), timeout=ASK_SECONDS)
     lines = done.stdout.splitlines()
-    if done.code != 0 or len(lines) != 3:  # noqa: PLR2004 - what `_TELL` prints
+    if done.code != 0 or len(lines) != 3:  # noqa: PLR2004 - what the script prints
         raise PlatformError(f"host {host} cannot list its packages: {done.stderr.strip()}")
     architecture, python, told = lines
     cache = cache_folder() / "packages" / architecture
