@@ -34,15 +34,17 @@ def load_certificate(pem: str, what: str = "certificate") -> x509.Certificate:
 def read(pem: str, what: str = "certificate") -> CertificateInfo:
     """The contents of the first certificate in `pem`. Raises `SpecError`, which calls it `what`."""
     found = load_certificate(pem, what)
-    names = extension_of(found, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    names = extension_of(found, x509.SubjectAlternativeName) or ()
     usages = list(extension_of(found, x509.ExtendedKeyUsage) or ())
     return CertificateInfo(
         subject=found.subject.rfc4514_string(),
         issuer=found.issuer.rfc4514_string(),
         common_name=_of_subject(found, NameOID.COMMON_NAME),
         organization=_of_subject(found, NameOID.ORGANIZATION_NAME),
-        names=tuple(sorted(names.get_values_for_type(x509.DNSName))),
-        addresses=tuple(sorted(map(str, names.get_values_for_type(x509.IPAddress)))),
+        names=tuple(sorted(name.value for name in names if isinstance(name, x509.DNSName))),
+        addresses=tuple(
+            sorted(str(name.value) for name in names if isinstance(name, x509.IPAddress))
+        ),
         server=ExtendedKeyUsageOID.SERVER_AUTH in usages,
         client=ExtendedKeyUsageOID.CLIENT_AUTH in usages,
         is_authority=is_authority(found),
