@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa, x25519
 from cryptography.x509.verification import PolicyBuilder, Store
 
 from pgstead.certificates import (
@@ -198,7 +198,7 @@ def test_encrypted_and_unsuitable_keys(authority: Authority) -> None:
     ).decode()
     with pytest.raises(SpecError, match="encrypted with a passphrase"):
         check_authority("main", replace(authority, key=encrypted))
-    unfit = dsa.generate_private_key(2048).private_bytes(
+    unfit = x25519.X25519PrivateKey.generate().private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
