@@ -67,8 +67,15 @@ def await_readers(stack: Stack, *hosts: Host) -> None:
 
 
 def differing(stack: Stack) -> dict[str, str]:
-    problems = stack.status(code=1)["problems"]
-    return {one.partition(":")[0]: one for one in problems if DIFFERS in one}
+    """By machine. On a busy computer `status` has no time for every database, and names none."""
+
+    def in_full() -> dict[str, str] | None:
+        problems = [one for one in stack.status(code=1)["problems"] if DIFFERS in one]
+        if not all(": database " in one for one in problems):
+            return None
+        return {one.partition(":")[0]: one for one in problems}
+
+    return wait(in_full, deadline=180, what="a status that names the databases")
 
 
 @pytest.fixture
