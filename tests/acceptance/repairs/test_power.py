@@ -167,9 +167,12 @@ def test_a_leader_whose_power_goes_is_replaced_and_comes_back_as_a_standby(
 
 
 def killed(stack: Stack) -> list[psutil.Process]:
-    """Kill what lives of it; gives what did."""
-    found = stack.processes()
-    for process in found:
+    """Kill what lives of it; gives what did.
+
+    The oldest go first: a PostgreSQL that sees a child die starts over, with new shared memory.
+    """
+    found = those(stack.processes(), lambda one: one.create_time() > 0)  # psutil keeps the time
+    for process in sorted(found, key=psutil.Process.create_time):
         with suppress(psutil.NoSuchProcess):
             process.kill()
     return found
