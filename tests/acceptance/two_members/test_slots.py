@@ -38,6 +38,27 @@ def test_no_change_is_lost_when_the_primary_changes(stack: Stack) -> None:
     assert "n[integer]:2" in changes
 
 
+@pytest.mark.exhaustive
+def test_a_copy_that_lacks_its_wal_is_reported_until_the_subscriber_has_read(stack: Stack) -> None:
+    (standby,) = {"postgres-1", "postgres-2"} - {stack.leader()}
+    ask(stack, "select pg_switch_wal()")
+    stack.run("rebuild", str(stack.file), standby, "--yes")
+    warning = f"{standby}: its copy of replication slot cdc lacks WAL"
+    eventually(lambda: warning in str(stack.status()), 60)
+
+    def is_safe() -> bool:
+        ask(stack, "checkpoint")  # a slot lets go of WAL only at a list of running transactions
+        ask(
+            stack,
+            "select pg_replication_slot_advance(slot_name, pg_current_wal_lsn())"
+            " from pg_replication_slots where slot_type = 'logical'",
+        )
+        return "lacks WAL" not in str(stack.status())
+
+    eventually(is_safe, 90)
+    stack.becomes_whole()
+
+
 def test_a_slot_that_is_not_declared_is_named_and_kept(stack: Stack) -> None:
     ask(stack, "select pg_create_logical_replication_slot('own', 'test_decoding')")
     (change,) = stack.plan().values()

@@ -115,6 +115,7 @@ LAGGING = {"standby": True, "replay": {"behind": GB, "seconds": 600}}
         ({"slots": [slot(GB / 2, safe=GB / 8)]}, "problem db: replication slot cdc is inactive"),
         ({"slots": [slot(lost=True)]}, "problem db: replication slot cdc is invalid"),
         ({"slots": [slot(lost=True, logical=False)]}, "note db: replication slot cdc has lost"),
+        ({"standby": True, "slots": [slot(lost=True)]}, "problem db: its copy of replication slot"),
         ({"temporary": [{"pid": 7, "size": 2 * GB}]}, "note db: temporary files take 2 GB"),
         ({"temporary": [{"pid": 7, "size": 11 * GB}]}, "problem db: temporary files take 11 GB"),
         (subscribed(commit="off"), "problem db: subscription feed of database app confirms rows"),
@@ -146,7 +147,9 @@ def test_what_is_a_problem_and_what_a_note(given: dict[str, Any], words: str) ->
         },
         {"slots": [slot(GB / 2), slot(lost=True, name="pgstead_fallback")]},
         {**LAGGING, "settings": {"recovery_min_apply_delay": "1h"}},
-        {"standby": True, "replay": {"behind": 0, "seconds": 1e6}, "slots": [slot(lost=True)]},
+        {"standby": True, "replay": {"behind": 0, "seconds": 1e6}, "slots": [slot(3 * GB)]},
+        {"standby": True, "slots": [slot(lost=True, logical=False)]},
+        {"standby": True, "slots": [slot(lost=True, name="pgstead_fallback")]},
     ],
 )
 def test_a_busy_or_an_idle_server_is_healthy(given: dict[str, Any]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from pgstead.agent.alerts.finding import NOTICE, PASSWORD, PROBLEM, UNCHECKED, Finding
+from pgstead.agent.alerts.finding import NOTICE, PASSWORD, PROBLEM, UNCHECKED, WARNING, Finding
 from pgstead.agent.alerts.limits import (
     A_DAY,
     BLOCKED_SECONDS,
@@ -26,7 +26,7 @@ from pgstead.agent.alerts.limits import (
     POOLER_SECONDS,
     STANDBY_LAG,
 )
-from pgstead.agent.alerts.problems import how_to_drop, slot_findings
+from pgstead.agent.alerts.problems import how_to_drop, is_subscribers, slot_findings
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.common.units import counted, format_size, rough_span, some
 
@@ -518,6 +518,20 @@ def _check_replay(server: CheckedServer) -> Iterator[Finding]:
         )
 
 
+def _check_slot_copies(server: CheckedServer) -> Iterator[Finding]:
+    """A standby that is new or was rewound lacks the WAL of a slot that nobody has read since."""
+    for slot in server.facts["slots"]:
+        if slot["logical"] and slot["lost"] and is_subscribers(name := slot["name"]):
+            yield Finding(
+                f"its copy of replication slot {name} lacks WAL, so a failover to it would lose the"
+                " slot, and a switchover waits",
+                "slot",
+                f"let the slot's subscriber catch up, or drop it ({how_to_drop(name)})",
+                key=f"slot {name}",
+                severity=WARNING,
+            )
+
+
 def _check_collations(server: CheckedServer) -> Iterator[Finding]:
     found = server.facts["collations"]
     if unseen := [shown_name(name) for name in found["unseen"]]:
@@ -582,7 +596,7 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_subscriptions,
     _check_import,
 )
-_OF_A_STANDBY: Sequence[Check] = (_check_replay,)
+_OF_A_STANDBY: Sequence[Check] = (_check_replay, _check_slot_copies)
 
 
 def server_findings(server: CheckedServer) -> list[Finding]:
