@@ -33,7 +33,7 @@ def rows_are_lost_only_without_the_refusal(lab: Lab, stack: Stack, *, refusal: b
         wanted = operation.Wanted((fault.name,), 1)
         done = operation.drill(stack.file, wanted, accept=lambda *_: True, watching=Mock())
     assert done is not None
-    assert done.broken_off is None
+    assert done.broken_off is None, done.broken_off
     (verdict,) = done.verdicts
     assert any("deposed the leader" in one.text for one in verdict.heard), verdict.heard
     assert verdict.rows is not None
