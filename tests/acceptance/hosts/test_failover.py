@@ -150,11 +150,13 @@ def test_a_random_drill_loses_no_row_and_leaves_nothing_broken(lab: Lab, stack: 
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("refusal", [True, False])
-def test_a_drill_finds_lost_rows_only_without_the_standbys_refusal(
-    lab: Lab, stack: Stack, *, refusal: bool
+@pytest.mark.parametrize("fence", ["refusal", "guard", "none"])
+def test_the_standbys_refusal_and_the_guard_each_keep_every_row_alone(
+    lab: Lab, stack: Stack, fence: str
 ) -> None:
-    drills.rows_are_lost_only_without_the_refusal(lab, stack, refusal=refusal)
+    drills.rows_are_lost_only_without_both_fences(
+        lab, stack, refusal=fence == "refusal", guard=fence == "guard"
+    )
 
 
 @pytest.mark.exhaustive

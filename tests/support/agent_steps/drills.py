@@ -14,6 +14,7 @@ import psycopg
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.table import TABLE
+from pgstead.modules.patroni_server.machine import PRE_PROMOTE
 from pgstead.operations import drill as operation
 from pgstead.waiting import latest, wait
 from support.hosts.lab import Host, Lab
@@ -21,11 +22,15 @@ from support.hosts.stacks import host_of, hosts_of
 from support.stack import Stack
 
 
-def rows_are_lost_only_without_the_refusal(lab: Lab, stack: Stack, *, refusal: bool) -> None:
-    fault = LateStandby(lab, stack)
+def rows_are_lost_only_without_both_fences(
+    lab: Lab, stack: Stack, *, refusal: bool, guard: bool
+) -> None:
+    fault = LateStandby(lab, stack, guard=guard)
     with ExitStack() as changed:
         for name in stack.roles():
             changed.enter_context(_agent_in_another_group(lab, stack, name))
+            if not guard:
+                changed.enter_context(_without_guard(lab, stack, name))
         for host in () if refusal else hosts_of(lab, stack):
             changed.enter_context(_file(host, "/usr/local/sbin/nft", _WITHOUT_REFUSAL))
         changed.enter_context(patch.dict(os.environ, {"HOME": str(stack.folder / "home")}))
@@ -37,8 +42,9 @@ def rows_are_lost_only_without_the_refusal(lab: Lab, stack: Stack, *, refusal: b
     (verdict,) = done.verdicts
     assert any("deposed the leader" in one.text for one in verdict.heard), verdict.heard
     assert verdict.rows is not None
-    assert bool(verdict.rows.lost) is not refusal
-    assert done.passed is refusal
+    is_fenced = refusal or guard
+    assert bool(verdict.rows.lost) is not is_fenced, verdict.rows
+    assert done.passed is is_fenced, verdict
 
 
 _WITHOUT_REFUSAL = r"""#!/bin/sh
@@ -53,11 +59,13 @@ class LateStandby:
     """The old leader is back while one standby's Patroni has not heard of the new one.
 
     The old leader's Patroni and agent stand still, so that only the standby can keep it from
-    confirming writes. It is a drill's fault, and its damage.
+    confirming writes. With the `guard`, that standby is no witness, so the promotion waits for it.
+    It is a drill's fault, and its damage.
     """
 
     lab: Lab
     stack: Stack
+    guard: bool
     name: str = "late-standby"
     title: str = "the old leader back before a standby follows the new one"
     what: str = "cut the leader off, and gave it one standby back"
@@ -78,6 +86,14 @@ class LateStandby:
                 return one.execute(query.encode()).fetchall()[0][0]
             return None
 
+        def has_taken_over() -> bool:
+            if not self.guard:
+                return bool(ask(new, "SELECT NOT pg_is_in_recovery()"))
+            unit = _unit(self.stack, cluster.standbys[0], "patroni")
+            log = new.run("journalctl", "--unit", unit, "--since", f"@{began}").stdout
+            return "promotion guard: waiting for" in log
+
+        began = int(time.time())
         with ExitStack() as broken:
             no_etcd = "meta skgid postgres tcp dport 2379 drop"
             broken.enter_context(_rule(late, "output", no_etcd))
@@ -91,8 +107,7 @@ class LateStandby:
                 lagging = "SELECT pg_last_wal_receive_lsn() - '0/0'"
                 wait(lambda: ask(new, lagging) > ask(late, lagging), deadline=60, what="a lag")
                 with _rule(old, "input", others):
-                    promoted = "SELECT NOT pg_is_in_recovery()"
-                    wait(lambda: bool(ask(new, promoted)), deadline=120, what="a new leader")
+                    wait(has_taken_over, deadline=120, what="a new leader")
             rows = f"SELECT count(*) FROM {TABLE}"
             uri = self.stack.dsn("--with-password")
             enough = ask(old, rows) + 20
@@ -131,6 +146,21 @@ def _file(host: Host, path: str, text: str) -> Iterator[None]:
         yield
     finally:
         host.run("rm", path)
+
+
+@contextmanager
+def _without_guard(lab: Lab, stack: Stack, machine: str) -> Iterator[None]:
+    """An empty program lets every promotion pass."""
+    host, path = (
+        host_of(lab, stack, machine),
+        f"/var/lib/pgstead/{stack.name}/{machine}{PRE_PROMOTE}",
+    )
+    program = host.run("cat", path).stdout
+    host.run("truncate", "--size=0", path)
+    try:
+        yield
+    finally:
+        host.run("tee", path, given=program)
 
 
 @contextmanager
