@@ -61,8 +61,8 @@ def test_a_member_whose_patroni_could_not_start_again_is_named(lab: Lab, stack: 
     """As after an upgrade of the system, the interpreter is new and does not find Patroni."""
     standby = next(name for name, role in stack.roles().items() if role != "leader")
     host = host_of(lab, stack, standby)
-    environments = f"/var/lib/pgstead/{stack.name}/{standby}/opt/patroni"
-    (packages,) = host.run("sh", "-c", f"ls -d {environments}/*/lib/python3*").stdout.split()
+    environment = f"/var/lib/pgstead/{stack.name}/{standby}/opt/patroni/newest"
+    (packages,) = host.run("sh", "-c", f"ls -d {environment}/lib/python3*").stdout.split()
     host.run("mv", packages, f"{packages}.former")
     try:
         host.run("touch", "/usr/bin/python3")
