@@ -6,12 +6,19 @@ import psycopg
 import pytest
 
 from pgstead.waiting import wait
-from support.hosts.lab import Lab
-from support.hosts.stacks import SPARE, editing, hosts_of, leader_and_host, platform
+from support.hosts.lab import Host, Lab
+from support.hosts.stacks import editing, host_of, hosts_of, leader_and_host, platform
 from support.ledger import writing
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+
+
+def replace(lab: Lab, stack: Stack, lost: Host, spare: Host) -> None:
+    """Changes only the stack file."""
+    names = [spare.name if host is lost else host.name for host in hosts_of(lab, stack)]
+    with editing(stack) as document:
+        document["platform"] |= platform(lab, *names)
 
 
 def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stack) -> None:
@@ -40,9 +47,7 @@ def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stac
         host.power_off()
     for host in (leading, spare):
         host.reinstall()
-    with editing(stack) as document:
-        names = (spare.name if host is lost else host.name for host in hosts)
-        document["platform"] |= platform(lab, *names)
+    replace(lab, stack, lost, spare)
 
     assert "pgstead etcd recover" in stack.run("failover", "--yes", code=1).stderr
     stack.run("etcd", "recover", "--yes")
@@ -63,13 +68,14 @@ def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stac
 
 @pytest.mark.exhaustive
 def test_a_host_is_replaced_by_another(lab: Lab, stack: Stack) -> None:
+    lost, hosts = host_of(lab, stack, "postgres-3"), hosts_of(lab, stack)
+    (spare,) = (host for host in lab.hosts.values() if host not in hosts)
     with writing(stack.dsn("--with-password")) as ledger:
         ledger.goes_on()
-        lab.hosts["db3"].power_off()
-        with editing(stack) as document:
-            document["platform"] |= platform(lab, "db1", "db2", SPARE)
+        lost.power_off()
+        replace(lab, stack, lost, spare)
         stack.up()
         stack.becomes_whole(300)
     assert stack.plan() == {}
     addresses = {member["machine"]: member["address"] for member in stack.status()["members"]}
-    assert addresses["postgres-3"] == f"{lab.hosts[SPARE].address}:5432"
+    assert addresses["postgres-3"] == f"{spare.address}:5432"
