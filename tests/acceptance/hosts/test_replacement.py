@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 def replace(lab: Lab, stack: Stack, lost: Host, spare: Host) -> None:
     """Changes only the stack file."""
-    names = [spare.name if host is lost else host.name for host in hosts_of(lab, stack)]
+    names = [spare.name if host == lost else host.name for host in hosts_of(lab, stack)]
     with editing(stack) as document:
         document["platform"] |= platform(lab, *names)
 
@@ -41,7 +41,7 @@ def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stac
     assert "has lost most of its members" in refused.stderr
     stack.becomes_whole(300)
     leading, hosts = leader_and_host(lab, stack)[1], hosts_of(lab, stack)
-    lost = next(host for host in hosts if host is not leading)
+    lost = next(host for host in hosts if host != leading)
     (spare,) = (host for host in lab.hosts.values() if host not in hosts)
     for host in (lost, leading):
         host.power_off()
