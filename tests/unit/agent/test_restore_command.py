@@ -113,3 +113,39 @@ def test_a_fetch_that_hangs_ends_with_its_server(tmp_path: Path) -> None:
     assert subprocess.run(argv, cwd=tmp_path, check=False).returncode == 1
     (tmp_path / "postmaster.pid").unlink()
     wait(lambda: any(tmp_path.rglob("*.said")), deadline=30, what="the fetch to end")
+
+
+def is_locked(path: Path) -> bool:
+    with path.open() as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+@pytest.mark.parametrize("files", [1, 2], ids=["alone", "in a batch"])
+def test_a_pgbackrest_that_outlives_its_signal_keeps_no_later_segment_waiting(
+    tmp_path: Path, files: int
+) -> None:
+    """The real one sometimes deadlocks in its handler of SIGTERM, as does each of its workers."""
+    hang = "trap '' TERM; touch hanging; exec sleep 60"
+    pgbackrest, file = tmp_path / "pgbackrest", tmp_path / "script"
+    pgbackrest.write_text("#!/bin/sh\n" + (hang if files == 1 else f"({hang}) & wait"))
+    pgbackrest.chmod(0o755)
+    file.write_text(script_in(tmp_path))
+    (tmp_path / "postmaster.pid").write_text(f"{os.getpid()}\n")
+    (tmp_path / "pg_wal/archive_status").mkdir(parents=True)
+    for number in range(files):
+        (tmp_path / f"pg_wal/archive_status/{number + 1:024X}.ready").touch()
+    (tmp_path / "ready").write_text("1\n")
+    os.utime(tmp_path / "ready", (time.time() + 3600,) * 2)  # later than the configuration
+    argv = ["/bin/sh", file, "push", f"pg_wal/{1:024X}", "1", str(1 << 24)]
+    with subprocess.Popen(argv, cwd=tmp_path, stderr=subprocess.DEVNULL) as push:
+        try:
+            wait((tmp_path / "hanging").exists, deadline=30, what="pgBackRest to start")
+            assert is_locked(tmp_path / "delivering")
+        finally:
+            push.terminate()
+    (tmp_path / "standby.signal").touch()  # which ends a batch
+    wait(lambda: not is_locked(tmp_path / "delivering"), deadline=20, what="the next turn")
