@@ -39,6 +39,12 @@ def test_each_problem_has_a_word_that_stays() -> None:
     assert found["failed"].endswith("failed: ERROR: [041]: unable to load info file")
 
 
+def test_waiting_wal_comes_with_the_reason_that_pgbackrest_gives_on_its_second_line() -> None:
+    refusal = "ERROR: [104]: archive-push command encountered error(s):\n   repo1: No space left\n"
+    found = dict(_wrong(Backups("db", (taken(0),), 12, behind=True, refusal=refusal), Backup()))
+    assert "error(s): repo1: No space left); beyond" in found["archive"]
+
+
 def test_a_check_that_could_not_be_made_is_a_problem_once_a_check_is_overdue() -> None:
     found = Backups("db", (taken(0),), 0, not_checked=NotChecked(time.time(), "no room"))
     assert not dict(_wrong(found, Backup()))

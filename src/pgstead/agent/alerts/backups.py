@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -67,7 +68,9 @@ def backup_problems(
         )
         words = f"{found['waiting']} files of WAL wait for the repository, the oldest for"
         minutes = found["waiting_seconds"] // 60
-        why = f" ({found['refusal'].splitlines()[0]})" if found["refusal"] else ""
+        # pgBackRest gives the reason below a line that only announces it.
+        refusal = re.sub(r":\n\s*", ": ", found["refusal"] or "")
+        why = f" ({refusal.splitlines()[0]})" if refusal else ""
         yield "archive", f"{words} {minutes} minutes{why}; beyond {limit}, WAL is dropped"
     if follows:
         return
