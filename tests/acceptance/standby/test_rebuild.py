@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from pgstead.agent.patroni.skipped_timelines import write_placeholders
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni import rebuild_steps
 from support.killed import killed_at_every_step
@@ -41,6 +42,17 @@ def test_up_copies_a_damaged_standby_again_though_killed_at_every_step(stack: St
 def test_up_copies_a_damaged_standby_again(stack: Stack) -> None:
     standby = damage_the_standby(stack)
     assert f"copy {standby} again from" in stack.run("up", str(stack.file), "--yes").stderr
+    nothing_is_left_to_do(stack)
+
+
+def test_a_server_starts_after_a_promotion_that_broke_off_before_its_timeline(stack: Stack) -> None:
+    leader, standby = leader_and_standby(stack)
+    timeline, data = members(stack).timeline(leader), data_of(stack, standby)
+    stack.run("stop", str(stack.file), standby, "--yes")
+    write_placeholders(str(data), timeline, timeline + 2)
+    for history in data.glob("pg_wal/*.history"):
+        history.chmod(0o644)
+    stack.run("start", str(stack.file), standby)
     nothing_is_left_to_do(stack)
 
 

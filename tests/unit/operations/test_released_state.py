@@ -17,6 +17,7 @@ from pgstead.machine import OnChange
 from pgstead.modules.patroni_server.machine import (
     BEFORE_DISCARD,
     HOOK_SETTINGS,
+    POSTGRES,
     PRE_PROMOTE,
     REWIND,
 )
@@ -132,7 +133,8 @@ def test_the_plan_of_a_stack_from_0_3_0_adds_the_guard_and_restarts_nothing(file
     assert [GUARD_OFFER in change.reasons for change in guarded] == [True, False, False]
     for change in guarded:  # wherever `up` is interrupted, Patroni finds what its files name
         pushed = actions(change.resource.body.software, change.changed).push
-        order = (HOOK_SETTINGS, BEFORE_DISCARD, REWIND, PRE_PROMOTE, "/etc/patroni/patroni.yml")
+        programs = (BEFORE_DISCARD, REWIND, POSTGRES, PRE_PROMOTE)
+        order = (HOOK_SETTINGS, *programs, "/etc/patroni/patroni.yml")
         assert tuple(path for path in pushed if path in order) == order
     up(file, ASKING)
     with open_session(file) as session:

@@ -34,7 +34,6 @@ from pgstead.agent.failover.wal_reports import (
     relayed_text,
     wal_session,
 )
-from pgstead.agent.patroni.skipped_timelines import unskip_timelines
 
 _ROUND_SECONDS = 2.0
 
@@ -67,8 +66,6 @@ class _Succession:
         leader, own = view.members.get(view.leader), view.members.get(self._member.name)
         if view.leader:
             self._led_at = now
-        if own and not own.running:
-            unskip_timelines(self._member.data)
         if not view.cluster.is_strict:
             self._wait_for(())
         elif is_holder_stuck(view):

@@ -2,7 +2,8 @@
 
 PostgreSQL takes the first timeline that has no history file (`findNewestTimeLine`). A standby that
 finds such a file takes it for the timeline to follow, and cannot start. So only the member that is
-being promoted writes them, and only at that moment.
+being promoted writes them, and only at that moment. If the promotion breaks off, `postgres.sh.j2`
+removes them before the next start.
 """
 
 from __future__ import annotations
@@ -15,14 +16,15 @@ from pgstead.agent.common.wal import timeline_of
 SKIPPED = "pgstead_skipped_timeline"
 """In Patroni's dynamic configuration: the last timeline that a promotion must not take."""
 
-_PLACEHOLDER = "# skipped\n"
+PLACEHOLDER = "# skipped"
 
 
 def skip_timelines(data: str, taken: int = 0) -> None:
     """Skip those up to `taken`, and those of the other site."""
     with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
         last = max(json.load(file).get(SKIPPED) or 0, taken)
-    newest = max((timeline_of(file.name) for file in _history_files(data)), default=1)
+    histories = Path(data, "pg_wal").glob("????????.history")
+    newest = max((timeline_of(file.name) for file in histories), default=1)
     write_placeholders(data, newest, last)
 
 
@@ -30,16 +32,4 @@ def write_placeholders(data: str, newest: int, last: int) -> None:
     """Skip the timelines after `newest`, up to `last`. Standbys ask for each of these files."""
     for timeline in range(last, newest, -1):  # they count only once the lowest is there
         with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
-            file.write(_PLACEHOLDER)
-
-
-def unskip_timelines(data: str) -> None:
-    """Undo `skip_timelines` if no promotion has followed, so that the server can start again."""
-    for file in reversed(_history_files(data)):
-        if file.read_text("utf-8", "replace") not in ("", _PLACEHOLDER):
-            return
-        file.unlink()
-
-
-def _history_files(data: str) -> list[Path]:
-    return sorted(Path(data, "pg_wal").glob("????????.history"))
+            file.write(f"{PLACEHOLDER}\n")

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from pgstead import agent
 from pgstead.agent.handover.hooks import PROMOTE_HOOK, STOP_HOOK
+from pgstead.agent.patroni.skipped_timelines import PLACEHOLDER
 from pgstead.agent.patroni.watchdog import WATCHDOG_DEVICE
 from pgstead.connection import bracketed, host_port, split_host_port
 from pgstead.errors import MissingSoftware
@@ -102,7 +103,7 @@ _RELAYED = '[ -S "$3" ] || { shift 3; exec "$@"; }; exec "$0" "$@"'
 FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
 
-REWIND = f"{SCRIPTS}/rewind.sh"
+REWIND, POSTGRES = f"{SCRIPTS}/rewind.sh", f"{SCRIPTS}/postgres"
 STATE = "/var/lib/patroni"
 PORT = 5432
 OLDEST = (4, 0)
@@ -293,6 +294,8 @@ def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
         f'exec {_hook(context, BEFORE_DISCARD, "rewind")} {rewind} "$@"\n'
     )
     yield File(REWIND, text, mode=0o755, on_change=OnChange.RELOAD)
+    postgres = f"{directory_of('postgresql')}/postgres"
+    yield script("patroni/postgres.sh.j2", postgres=postgres, placeholder=PLACEHOLDER)
     if _has_pre_promote(variables, context):
         yield from installed_program(context, PRE_PROMOTE, "patroni/pre_promote.py")
     if not context.unreachable:  # nothing could start a handover there
@@ -441,6 +444,7 @@ def _local_values(
         "copy_command": copy_command() if context.backups else None,
         "first_copy": _first_copy_command(context),
         "rewind": path(REWIND),
+        "postgres": path(POSTGRES),
         "keep_wal": _hook(context, BEFORE_DISCARD, "copy"),
         "pre_promote": _relayed(context, PROMOTE_HOOK, _hook(context, PRE_PROMOTE))
         if _has_pre_promote(variables, context)

@@ -43,6 +43,7 @@ postgresql:
     keep_data: true
   bin_name:
     pg_rewind: "@{path:/usr/local/lib/pgstead/rewind.sh}"
+    postgres: "@{path:/usr/local/lib/pgstead/postgres}"
   basebackup:
     - checkpoint: "fast"
     - status-interval: "1"
