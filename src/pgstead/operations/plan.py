@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.clusters import health, plan_checks
+from pgstead.clusters.groups import user_key
 from pgstead.clusters.losses import Loss, losses
 from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
@@ -21,6 +22,7 @@ from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.patroni_server.credentials import rejected_certificate
+from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.operations import agents, client_impact, preflight, tuning
 from pgstead.operations.backups.pgbackrest_release import check_pgbackrest
 from pgstead.operations.patroni_release import remember_patroni
@@ -68,7 +70,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     made = make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
     changes_servers = bool(made.pending and session.state.recorded())
     made = leave_out(client_impact.with_restarts(session, made) if changes_servers else made)
-    _check_together(made)
+    modules = session.blueprint.variables.values()
+    logins = {module.etcd.username for module in modules if isinstance(module, PatroniServer)}
+    _check_together(made, logins=logins)
     _check_certificates(session, made)
     plan_checks.check_locales(made)
     plan_checks.check_slots(made)
@@ -223,8 +227,15 @@ def requests(session: Session) -> int | None:
     return session.platform.requests if isinstance(session.platform, CountsRequests) else None
 
 
-def _check_together(plan: Plan) -> None:
-    """Raise `Refused` if etcd would get a new password before Patroni could read it."""
+def _check_together(plan: Plan, *, logins: Collection[str]) -> None:
+    """Raise `Refused` if etcd would get a new password before Patroni could read it.
+
+    `logins` are Patroni's users. The passwords of others, which `adopt` may replace, do not count.
+    """
+    changed = {key for one in plan.pending if one.phase is Phase.ACCESS for key in one.changed}
+    of_others = {key for key in changed if key.startswith(user_key(""))} - {*map(user_key, logins)}
+    if changed == of_others and not plan.renewed:
+        return
     for change in plan.pending:
         if change.held and change.phase is Phase.MACHINES and _brings_files(change):
             raise Refused(

@@ -20,16 +20,17 @@ def member(content: str, command: str) -> Resource:
     return Resource("machine.postgres-1", "machine", attributes, ("etcd.main",))
 
 
-def etcd(password: str) -> Resource:
-    attributes = {"user:patroni": Attribute(password, OnChange.RELOAD, "password", hidden=True)}
+def etcd(user: str, password: str) -> Resource:
+    attributes = {f"user:{user}": Attribute(password, OnChange.RELOAD, "password", hidden=True)}
     return Resource("etcd.main", "etcd", attributes)
 
 
-def check(password: str, content: str, command: str) -> None:
-    before = [etcd("old"), member("old", "old")]
+def check(password: str, content: str, command: str, *, user: str = "patroni") -> None:
+    before = [etcd(user, "old"), member("old", "old")]
     known = {one.address: Recorded(one.address, one.kind, one.values) for one in before}
     seen = {one.address: Present(one.values) for one in before}
-    _check_together(make_plan([etcd(password), member(content, command)], known, seen))
+    plan = make_plan([etcd(user, password), member(content, command)], known, seen)
+    _check_together(plan, logins={"patroni"})
 
 
 def test_a_password_of_etcd_and_a_restart_of_its_patroni_are_refused() -> None:
@@ -42,3 +43,7 @@ def test_a_password_of_etcd_and_a_restart_of_its_patroni_are_refused() -> None:
 )
 def test_either_alone_is_fine(wanted: tuple[str, str, str]) -> None:
     check(*wanted)
+
+
+def test_the_password_of_a_user_that_patroni_does_not_log_in_as_is_no_obstacle() -> None:
+    check("new", "new", "new", user="sentinel")
