@@ -416,7 +416,7 @@ def scripts(make: Make, etcd: Tree, patroni: Tree, balancer: Tree, server: Tree)
 
 
 def test_scripts_stop_at_errors_and_need_no_apt_key(scripts: dict[str, str]) -> None:
-    assert len(scripts) == 14
+    assert len(scripts) == 15
     for text in scripts.values():
         assert "set -eu\n" in text
         assert "apt-key" not in text
