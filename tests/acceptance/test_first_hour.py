@@ -21,7 +21,7 @@ import yaml
 from pgstead.platforms.local.interpreter import COPIES
 from support.stack import UNTUNED, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sys.prefix) / "bin"
@@ -100,7 +100,6 @@ def serve(line: str, folder: Path, path: str) -> None:
     assert process.returncode == 0, errors
 
 
-@pytest.mark.exhaustive
 def test_what_the_demo_prints(folder: Path) -> None:
     home = folder / "my clone"
     for place in ("scripts", "examples"):
@@ -135,7 +134,6 @@ def test_what_the_readme_shows(folder: Path) -> None:
     pasted([*first, *(line for line in commands if line != "pgstead init")], folder, f"{PROGRAMS}:")
 
 
-@pytest.mark.exhaustive
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root starts servers as another user")
 def test_installed_where_only_root_can_read(own_folder: Path) -> None:
     """As `pipx` and `uv tool` install it for root: below /root."""

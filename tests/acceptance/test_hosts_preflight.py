@@ -14,7 +14,7 @@ from support.hosts.lab import THREE, Lab
 from support.hosts.stacks import own_sockets, platform
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import pytest
 from support.library_examples import FIXTURE, examples
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def test_an_application_meets_a_failover(own_folder: Path) -> None:

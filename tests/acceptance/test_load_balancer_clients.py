@@ -102,6 +102,7 @@ def settings_of(*hosts: Host) -> list[list[str]]:
     return [[line for line in lines if "proto kernel" not in line] for lines in found]
 
 
+@pytest.mark.exhaustive
 def test_connections_outlive_the_move_of_the_virtual_ip(network: tuple[Cell, Host, Host]) -> None:
     client, holder, heir = network
     virtual, before = holder.virtual, settings_of(holder, heir)

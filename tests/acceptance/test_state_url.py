@@ -12,7 +12,7 @@ import pytest
 
 from support.stack import COMMAND, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 MODULES = {"db": {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}}
 CONTENT: dict[str, Any] = {"certificate_authorities": {"own": {}}, "modules": MODULES}

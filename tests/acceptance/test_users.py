@@ -78,6 +78,7 @@ def networks(stack: Stack) -> set[str]:
     return {address.rpartition(".")[0] for address in addresses}
 
 
+@pytest.mark.exhaustive
 def test_an_ordinary_user_runs_it_all(own_folder: Path) -> None:
     own_folder.chmod(0o755)
     user = ordinary(0)

@@ -12,9 +12,11 @@ from collections.abc import Generator
 from pathlib import Path
 from typing import TypeVar
 
+import psutil
 import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
+from xdist.workermanage import WorkerController
 
 from support import exemptions
 from support.features import FEATURES, features_of
@@ -145,6 +147,15 @@ class _ByGroup(LoadScopeScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         return group_of(nodeid)
+
+    def _assign_work_unit(self, node: WorkerController) -> None:
+        """Workers beyond one for each processor begin with the shortest groups.
+
+        A cluster takes processor time while it waits, so a further one slows all of them down.
+        """
+        if self.nodes.index(node) >= psutil.cpu_count():
+            self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
+        super()._assign_work_unit(node)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadScopeScheduling:

@@ -161,6 +161,7 @@ def test_bad_input_is_refused_and_no_file_of_the_users_is_lost(
     assert {one.name: one.read_text() for one in tmp_path.iterdir()} == {"ca.crt": "mine"}
 
 
+@pytest.mark.exhaustive
 def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
     edit(stack, postgres={"roles": {"reader": {"password": "the first one"}}})
     stack.up()
@@ -180,6 +181,7 @@ def test_a_password_with_line_breaks_works_without_a_passfile(stack: Stack) -> N
     assert "--with-password" in stack.run("dsn", str(stack.file), "--role", "poet", code=2).stderr
 
 
+@pytest.mark.exhaustive
 def test_a_client_that_stops_reading_keeps_its_session(stack: Stack) -> None:
     """The servers' windows stay full for longer than any of their timeouts for a dead peer."""
     ways = [stack.dsn("--for", "libpq", *words) for words in ((), ("--pooled",), ("--direct",))]
@@ -196,6 +198,7 @@ def test_a_client_that_stops_reading_keeps_its_session(stack: Stack) -> None:
         assert [sum(1 for _ in one) for one in copies] == [rows] * len(ways)
 
 
+@pytest.mark.exhaustive
 def test_a_load_that_waits_for_a_lock_is_cut_only_with_the_fast_timeouts(
     stack: Stack, tmp_path: Path
 ) -> None:

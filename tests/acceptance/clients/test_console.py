@@ -78,6 +78,7 @@ def page(console: Served, browser: Chromium) -> Page:
     return made
 
 
+@pytest.mark.exhaustive
 def test_a_switchover_shows_to_every_browser(
     console: Served, page: Page, browser: Chromium
 ) -> None:
@@ -170,6 +171,7 @@ def test_more_tabs_than_a_browser_has_connections_all_work(
     page.shows("#live", "live")
 
 
+@pytest.mark.exhaustive
 def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:
     with open_session(stack.file) as session, lock(session.state, "rest"):
         page.shows("h1", "rest is running")
@@ -193,6 +195,7 @@ def test_what_was_changed_by_hand_is_marked_and_put_back(stack: Stack, page: Pag
     page.shows("#plan", "Nothing to do")
 
 
+@pytest.mark.exhaustive
 def test_a_plan_is_confirmed_as_it_is_now_and_a_mistake_hides_nothing(
     stack: Stack, page: Page
 ) -> None:

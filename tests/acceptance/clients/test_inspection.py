@@ -104,6 +104,7 @@ def listed(stack: Stack, *words: str) -> dict[int, Any]:
     return {one["pid"]: one for server in servers for one in server["sessions"]}
 
 
+@pytest.mark.exhaustive
 def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     stack: Stack, sessions: Sessions
 ) -> None:
@@ -197,6 +198,7 @@ def test_prepared_transactions_and_parallel_workers(stack: Stack, sessions: Sess
     assert "ROLLBACK PREPARED" in text(stack, "activity")
 
 
+@pytest.mark.exhaustive
 def test_sizes_and_unused_indexes_while_a_table_is_locked(stack: Stack, sessions: Sessions) -> None:
     app = sessions.open(
         "create table events (id int primary key, a int, b int, c int, body text)"
@@ -234,6 +236,7 @@ def test_sizes_and_unused_indexes_while_a_table_is_locked(stack: Stack, sessions
     assert "no database 'ap'" in text(stack, "tables", "--database", "ap", code=2)
 
 
+@pytest.mark.exhaustive
 def test_statements_in_total_and_in_a_sample(stack: Stack, sessions: Sessions) -> None:
     app = sessions.open("select pg_sleep(0.4), 1 as earlier")
     standby = sessions.standby(RESET, "select pg_sleep(0.3), 1, 1 as on_the_standby")
@@ -315,6 +318,7 @@ def test_a_reader_that_holds_up_a_standbys_replay_is_the_root(
     assert replay["lock"] == "AccessExclusiveLock on public.replayed"
 
 
+@pytest.mark.exhaustive
 def test_a_frozen_standby_is_named_and_keeps_no_command_from_ending(
     stack: Stack, sessions: Sessions
 ) -> None:

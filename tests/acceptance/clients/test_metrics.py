@@ -133,6 +133,7 @@ def test_the_password_is_good_for_metrics_and_nothing_else(stack: Stack) -> None
     assert status_of(job, "/patroni/postgres-1/../../config", known) == 404
 
 
+@pytest.mark.exhaustive
 @pytest.mark.pooler
 def test_prometheus_feeds_panels_and_rules_and_maintenance_disturbs_nobody(
     server: Prometheus,
@@ -233,6 +234,7 @@ def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
     )
 
 
+@pytest.mark.exhaustive
 def test_a_port_that_is_taken_is_an_error_until_it_is_free(stack: Stack) -> None:
     """HAProxy itself would go on with its old configuration."""
     place = members(stack).balancer.address
@@ -247,6 +249,7 @@ def test_a_port_that_is_taken_is_an_error_until_it_is_free(stack: Stack) -> None
     assert status_of(scrape_job(stack), "/haproxy", "prometheus:PASSWORD") == 200
 
 
+@pytest.mark.exhaustive
 def test_the_space_of_etcd_is_seen_without_a_login(
     stack: Stack, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -60,6 +60,7 @@ def kill_leader(stack: Stack) -> None:
     kill(stack, stack.leader())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "change", [pytest.param(switch, marks=pytest.mark.exhaustive), kill_leader]
 )
@@ -99,6 +100,7 @@ def test_who_may_log_in(stack: Stack) -> None:
     assert not enters("postgres", admin), "superusers go past the pooler"
 
 
+@pytest.mark.exhaustive
 def test_a_client_leaves_a_pooler_that_has_no_primary(stack: Stack) -> None:
     """Its next host is this same load balancer's port for the standbys."""
     balancer, leader = members(stack).balancer, stack.leader()

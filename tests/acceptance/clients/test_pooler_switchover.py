@@ -59,6 +59,7 @@ def test_long_transactions_and_a_report_that_holds_up_the_replay(stack: Stack) -
         client.execute("DROP TABLE reported, long")
 
 
+@pytest.mark.exhaustive
 def test_poolers_are_paused_although_patroni_has_not_read_its_hook(stack: Stack) -> None:
     """As after an `up` that was killed between writing the files and reloading Patroni."""
     require(stack, load_balancer={"members": 1, "pooler": {"mode": "transaction"}})

@@ -102,6 +102,7 @@ def test_patroni_is_let_in_again_where_nobody_leads(stack: Stack) -> None:
     nothing_left_open(stack)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "line",
     [

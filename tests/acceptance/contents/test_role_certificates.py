@@ -119,6 +119,7 @@ def test_an_operators_certificate_opens_the_others_and_not_postgresql(stack: Sta
         logs_in(stack, "analyst", pair_of(issued))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.load_balancer
 def test_allow_from_covers_every_port_and_pgstead_says_that_it_is_shut_out(stack: Stack) -> None:
     file, allowed = str(stack.file), "127.9.9.9"
@@ -150,6 +151,7 @@ def test_allow_from_covers_every_port_and_pgstead_says_that_it_is_shut_out(stack
     assert "allow_from does not include" in stack.run("metrics", file, code=1).stderr
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("postgres", "etcd"), [(1, 1), pytest.param(3, 3, marks=pytest.mark.exhaustive)]
 )

@@ -107,6 +107,7 @@ main()
 """The command, but etcd stays down for longer than the test waits, unless the drill is stopped."""
 
 
+@pytest.mark.exhaustive
 def test_stopped_while_all_of_etcd_is_down_it_brings_etcd_back(stack: Stack) -> None:
     heard = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # under nohup, children ignore it
     process = stack.start(
@@ -180,6 +181,7 @@ def test_a_random_drill_does_what_is_possible_here(stack: Stack) -> None:
     the_cluster_is_whole_and_the_table_gone(stack)
 
 
+@pytest.mark.exhaustive
 def test_the_list_says_what_cannot_be_done_here_and_why(stack: Stack) -> None:
     told = {one["name"]: one for one in stack.json("drill", str(stack.file), "--list")}
     assert told.keys() == ALL.keys() | SCENARIOS.keys()

@@ -89,6 +89,7 @@ def frozen(stack: Stack, machine: str, program: str) -> bool:
     return psutil.STATUS_STOPPED in found
 
 
+@pytest.mark.exhaustive
 def test_what_cannot_be_done_here_is_refused_with_the_reason(cluster: DrilledCluster) -> None:
     refused = {name: why for name, one in ALL.items() if (why := one.refused(cluster))}
     cut = cluster.platform.breaking().cannot(Breakage.CUT, cluster.leader)
@@ -102,6 +103,7 @@ def test_what_cannot_be_done_here_is_refused_with_the_reason(cluster: DrilledClu
     assert "has no file system of its own" in refused["disk-full"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("program", "spared"),
     [pytest.param("postgres", "patroni", marks=pytest.mark.exhaustive), ("patroni", "postgres")],
@@ -145,6 +147,7 @@ def test_a_load_balancer_is_killed_whole_and_comes_back(
     )
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "fault",
     variants(
@@ -229,6 +232,7 @@ ALSO_SEEN = ("cut-etcd", "cut-load-balancer", "cut-standbys-sent")
 """What others see of these is another test's."""
 
 
+@pytest.mark.exhaustive
 @needs_cutting
 @pytest.mark.parametrize(
     "fault",
@@ -252,6 +256,7 @@ def test_packets_are_lost_in_each_direction(
     assert not (root / f"pgstead-{identity}").exists()
 
 
+@pytest.mark.exhaustive
 @needs_cutting
 def test_only_the_leader_is_cut_off_from_etcd(cluster: DrilledCluster) -> None:
     patroni = cluster.scope.members

@@ -86,6 +86,7 @@ def test_up_has_started_it_with_an_etcd_user_that_can_do_no_more_than_it_must(
         user.range("/")
 
 
+@pytest.mark.exhaustive
 def test_one_that_etcd_shuts_out_is_a_problem_until_up_repairs_that(stack: Stack) -> None:
     members(stack).etcd.user_change_password("sentinel", "changed-by-hand")
     (problem,) = wait(lambda: stack.status()["problems"] or None, deadline=120, what="a problem")
@@ -211,6 +212,7 @@ def last(stack: Stack) -> str:
     return str(said[-1]["text"]) if said else ""
 
 
+@pytest.mark.exhaustive
 def test_one_that_was_killed_is_back_and_one_that_is_not_wanted_goes(stack: Stack) -> None:
     process = sentinel(stack)
     process.send_signal(signal.SIGKILL)

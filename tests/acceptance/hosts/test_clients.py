@@ -22,6 +22,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
+@pytest.mark.exhaustive
 def test_drivers_go_on_and_commands_work_without_the_first_host(lab: Lab, stack: Stack) -> None:
     """Each driver holds a connection through it. node's pg takes one host, so it is left out."""
     host, second, _ = hosts_of(lab, stack)

@@ -14,7 +14,7 @@ from support.hosts.lab import Host, Lab
 from support.hosts.stacks import VIRTUAL_IP, host_of
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 NOT_YAML = r"patroni has failed with exit code 1, restarted \d+ times?: yaml\..*broken\.yml"
 
@@ -64,7 +64,6 @@ def test_status_and_the_host_name_the_holder_and_a_failing_keepalived(
     assert f"{VIRTUAL_IP}  held by {holder} on {holding.name}\n" in shown
 
 
-@pytest.mark.exhaustive
 def test_the_end_of_maintenance_says_why_patroni_does_not_start(lab: Lab, stack: Stack) -> None:
     (holder,) = stack.status()["virtual_ips"][0]["holders"]
     member, host = f"postgres-{holder[-1]}", host_of(lab, stack, holder)
@@ -98,7 +97,6 @@ settings.write_text(whole)
 """What a reload of Patroni does to a server that it starts at the same moment."""
 
 
-@pytest.mark.exhaustive
 def test_a_server_that_has_read_an_empty_configuration_is_started_again(
     lab: Lab, stack: Stack
 ) -> None:

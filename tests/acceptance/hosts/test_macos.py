@@ -9,7 +9,7 @@ from support.macos import answer, on_macos
 from support.stack import Stack
 from support.strict_clients import unnoticed
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 
 def test_a_change_is_planned_confirmed_and_applied(stack: Stack) -> None:

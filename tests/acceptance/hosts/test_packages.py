@@ -11,7 +11,7 @@ from support.hosts.stacks import hosts_of
 from support.stack import Stack
 from support.strict_clients import unnoticed
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 SOURCE = "/etc/apt/sources.list.d/silent.list"
 DIRECT = "/etc/apt/apt.conf.d/90silent"
@@ -34,7 +34,6 @@ def releases(lab: Lab, stack: Stack) -> set[str]:
     }
 
 
-@pytest.mark.exhaustive
 def test_no_package_is_upgraded_while_a_source_does_not_answer(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
     direct = f'Acquire::http::Proxy::{host.address} "DIRECT";\n'

@@ -20,7 +20,7 @@ from support.renewing import renewing
 from support.stack import Stack
 from support.stack_edits import edit, require
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 DEADLINE = 60.0
 BALANCER = "load-balancer-1"
@@ -107,7 +107,6 @@ def test_a_drain_that_nobody_renews_ends(
     eventually(lambda: proxy.up("read_only") == standbys, DEADLINE)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.usefixtures("scope")
 def test_readers_who_renew_their_connections_get_no_error(stack: Stack) -> None:
     """Both standbys restart, and one of them is promoted."""
@@ -120,7 +119,6 @@ def test_readers_who_renew_their_connections_get_no_error(stack: Stack) -> None:
     assert errors == []
 
 
-@pytest.mark.exhaustive
 def test_the_last_standbys_readers_go_to_the_leader_if_they_may(
     stack: Stack, scope: PatroniScope
 ) -> None:

@@ -12,7 +12,7 @@ from support.back_then import YEAR
 from support.members import eventually
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 SERVERS = ["etcd-1", "postgres-1", "postgres-2", "load-balancer-1"]
 
@@ -67,7 +67,6 @@ def up_repairs_it(stack: Stack, dsns: tuple[str, ...]) -> None:
     assert stack.plan() == {}
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("ended", ["certificates", "authority"])
 def test_up_repairs_what_was_restarted_after_it_expired(folder: Path, ended: str) -> None:
     cluster = {**SMALL, "postgres": {"members": 3}, "etcd": {"members": 3}}

@@ -68,6 +68,7 @@ def new(stack: Stack, machine: str, name: str, before: set[int]) -> bool:
     return bool(mains(stack, machine, name) - before)
 
 
+@pytest.mark.exhaustive
 def test_killed_services_start_again_by_themselves(stack: Stack) -> None:
     names = {"etcd-1": "etcd", "load-balancer-1": "haproxy", "postgres-1": "patroni"}
     before = {machine: mains(stack, machine, name) for machine, name in names.items()}
@@ -127,6 +128,7 @@ def test_parameters_set_by_alter_system(stack: Stack) -> None:
     assert stack_members.setting(standby, "wal_buffers") == "4MB"
 
 
+@pytest.mark.exhaustive
 def test_users_of_etcd(stack: Stack) -> None:
     etcd = members(stack).etcd
     prefix = f"/service/{stack.name}/"
@@ -187,6 +189,7 @@ def long_waits() -> Iterator[set[str]]:
         yield found
 
 
+@pytest.mark.exhaustive
 def test_status_and_plan_do_not_wait_for_a_stopped_etcd(stack: Stack) -> None:
     stack.run("stop", str(stack.file), "etcd-1", "--yes")
     try:

@@ -8,7 +8,7 @@ from pgstead.waiting import wait
 from support.processes import those
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def test_status_says_why_haproxy_does_not_start(stack: Stack) -> None:

@@ -189,6 +189,7 @@ def test_after_a_reboot_up_brings_all_back_with_its_data(stack: Stack, session: 
     assert row(stack) == 42
 
 
+@pytest.mark.exhaustive
 def test_logs_are_followed_and_kept_short(stack: Stack) -> None:
     file, log = str(stack.file), stack.machine("etcd-1") / "log/etcd.log"
     follower = stack.start("logs", file, "etcd-1", "-f", "-n", "0")

@@ -26,6 +26,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
+@pytest.mark.exhaustive
 def test_the_trial_finds_a_patroni_that_could_not_start_or_ask_the_others(
     stack: Stack, tmp_path: Path
 ) -> None:

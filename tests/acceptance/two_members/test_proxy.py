@@ -97,6 +97,7 @@ def test_sessions_survive_reloads(stack: Stack) -> None:
         session.execute("COMMIT")
 
 
+@pytest.mark.exhaustive
 def test_a_new_haproxy_sends_no_client_to_a_server_that_it_has_not_checked(stack: Stack) -> None:
     """The standby's Patroni hangs, so that its first check takes seconds to fail."""
     leader = stack.leader()
@@ -149,6 +150,7 @@ def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack:
     eventually(lambda: len(workers(stack)) == 1, DEADLINE)
 
 
+@pytest.mark.exhaustive
 def test_a_leader_whose_patroni_alone_is_silent_keeps_its_sessions_for_a_while(
     stack: Stack,
 ) -> None:
@@ -185,6 +187,7 @@ def test_kept_sessions_are_cut_as_soon_as_another_member_leads(stack: Stack) -> 
     assert f"primary_checks/{leader} is DOWN, changed from Lua script. 1 active" in logged()
 
 
+@pytest.mark.exhaustive
 def test_the_read_only_endpoint_without_standbys(stack: Stack) -> None:
     """Their Patroni hangs, so that no check passes; then sessions go nowhere, or where told."""
     leader = stack.leader()

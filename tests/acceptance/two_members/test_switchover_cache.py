@@ -19,7 +19,7 @@ from support.outside import HOST, debian_style
 from support.page_cache import cached_blocks, evict
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 BLOCKS = 5000
 TABLE = "create table {} (id int, text text) with (fillfactor = 10, autovacuum_enabled = off) {}"

@@ -164,6 +164,7 @@ def an_agent_sees_the_cluster_and_is_asked_through_etcd(
     assert hook.posted[1]["text"].startswith(loss)
 
 
+@pytest.mark.exhaustive
 def test_the_agent_of_a_standalone_server_finds_its_problems_and_tells_its_repairs(
     server: Stack, monkeypatch: pytest.MonkeyPatch
 ) -> None:

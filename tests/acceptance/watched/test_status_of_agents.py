@@ -49,6 +49,7 @@ def test_an_agent_that_hangs_is_a_problem_until_it_goes_on(cluster: Stack) -> No
     assert running(cluster) == dict.fromkeys(NAMES, True)
 
 
+@pytest.mark.exhaustive
 def test_an_agent_whose_package_is_gone_is_a_problem_until_it_is_back(cluster: Stack) -> None:
     launcher = next(word for word in agent_of(cluster, NAMES[1]).cmdline() if "/agent.py" in word)
     package = Path(launcher).with_name(PACKAGES)
