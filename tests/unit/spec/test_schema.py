@@ -65,7 +65,7 @@ QUICKSTART = Path(__file__).parents[3] / "examples" / "quickstart.yaml"
 
 
 def check(text: str) -> None:
-    jsonschema.validate(yaml.safe_load(text), SCHEMA, cls=jsonschema.Draft202012Validator)
+    jsonschema.Draft202012Validator(SCHEMA).validate(yaml.safe_load(text))
 
 
 def test_it_is_a_schema_itself() -> None:
@@ -79,7 +79,7 @@ def test_the_quickstart_is_valid() -> None:
 def test_an_expanded_stack_is_valid_with_the_modules_left_open() -> None:
     document = yaml.safe_load(expand(load(QUICKSTART)))
     document["modules"] = {}
-    jsonschema.validate(document, SCHEMA, cls=jsonschema.Draft202012Validator)
+    jsonschema.Draft202012Validator(SCHEMA).validate(document)
 
 
 @pytest.mark.parametrize(
