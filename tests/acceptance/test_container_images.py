@@ -45,6 +45,7 @@ def why_not() -> str | None:
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.timeout(600),
 ]

@@ -16,7 +16,7 @@ from support.backups import SLOWLY
 from support.members import members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
 QUOTA = 8 * 1024**2

@@ -306,6 +306,7 @@ def later_tables_take_updates_whichever_change_is_rolled_back(pair: Pair) -> Non
     assert "the schema of database lived_in was changed" in pair.call("source", "look")["ended"]
 
 
+@pytest.mark.exhaustive
 def test_the_follower_needs_no_preloaded_library(open_folder: Path) -> None:
     """PostgreSQL 17 has no pgaudit here, so pg_upgrade goes from 15 to 15."""
     if not (PROGRAMS[15].parent / "lib/pgaudit.so").exists():

@@ -24,6 +24,7 @@ from support.stack import stack_in
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
     pytest.mark.timeout(1800),  # the image may have to be built first
 ]

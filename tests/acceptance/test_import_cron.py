@@ -16,6 +16,7 @@ from support.stack import stack_in
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.timeout(900),
     pytest.mark.skipif(not (OLD / "lib/pg_cron.so").exists(), reason="pg_cron is not installed"),
 ]

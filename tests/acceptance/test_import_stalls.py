@@ -37,7 +37,7 @@ from support.processes import suspended
 from support.stack import Stack
 from support.webhook import Hook, webhook
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(1500), NEEDS_SERVERS]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(1500), NEEDS_SERVERS]
 
 MARKS = "SELECT count(*) FROM pg_replication_origin WHERE roname LIKE 'pgstead_import%'"
 
@@ -85,7 +85,6 @@ def test_a_statement_of_an_import_is_ended_only_if_it_gets_nowhere(open_folder: 
                 assert session.value("SELECT lo_unlink(7)") == 1
 
 
-@pytest.mark.exhaustive
 def test_the_side_that_served_serves_again_when_an_import_gets_nowhere(own_folder: Path) -> None:
     strict = {"members": 3, "synchronous": {"strict": True, "node_count": 1}}
     with (

@@ -313,6 +313,7 @@ def test_the_timings_move_the_address_within_four_seconds() -> None:
         assert timings["interval"] * timings["fall"] + 4 * timings["advert_int"] < PROMISED
 
 
+@pytest.mark.exhaustive
 def test_the_address_is_where_clients_reach_the_primary(network: Network) -> None:
     keepalived_takes_its_configuration(network)
     a_reload_and_a_failover_move_nothing(network)

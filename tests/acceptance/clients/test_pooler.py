@@ -132,6 +132,7 @@ def test_a_client_leaves_a_pooler_that_has_no_primary(stack: Stack) -> None:
     eventually(lambda: served_by() == balancer.pooler_port, 30)
 
 
+@pytest.mark.exhaustive
 def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     def state() -> str:
         members = {one["machine"]: one for one in stack.status()["members"]}
@@ -145,6 +146,7 @@ def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) -> None:
     one = members(stack).balancer
     login = Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.operator.ca)

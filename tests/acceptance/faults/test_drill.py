@@ -32,6 +32,7 @@ STRUCK = ("postgres-killed", "synchronous-standby-dead")
 """One that costs writes and one that does not; `test_faults.py` has the others."""
 
 
+@pytest.mark.exhaustive
 def test_a_drill_measures_failover_and_leaves_the_cluster_healthy(stack: Stack) -> None:
     words = [word for name in STRUCK for word in ("--fault", name)]
     demands = ["lost == 0", "max(write_outage) <= 300s", "postgres-killed: timeline_changes == 1"]

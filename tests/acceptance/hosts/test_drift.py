@@ -26,6 +26,7 @@ umount /tmp {FOLDER} && cp -a /run/small/state/. {FOLDER}
 umount /run/small && rmdir /run/small"""
 
 
+@pytest.mark.exhaustive
 def test_changed_files_and_a_stopped_service_are_repaired(lab: Lab, stack: Stack) -> None:
     for machine in ("load-balancer-2", "load-balancer-3"):
         file = f"/var/lib/pgstead/{stack.name}/{machine}/etc/haproxy/haproxy.cfg"

@@ -43,6 +43,7 @@ CREATE FUNCTION one() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT public.seize
 CREATE TABLE parts (n int) PARTITION BY LIST ((n + one()))"""
 
 
+@pytest.mark.exhaustive
 def test_a_rehearsal_names_what_cannot_be_restored_and_leaves_nothing(sides: Sides) -> None:
     old, stack = sides.source, sides.stack
     sides.create(TOO_OLD)

@@ -80,6 +80,7 @@ def kill(session: Session, *machines: str) -> None:
         session.platform.power_off(one, session.platform.power(one).boot)
 
 
+@pytest.mark.exhaustive
 def test_alerts_of_a_cluster_from_the_first_to_their_removal(
     cluster: Stack, desk: Path, server: Stack, hook: Hook, monkeypatch: pytest.MonkeyPatch
 ) -> None:
