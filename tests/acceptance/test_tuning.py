@@ -8,6 +8,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from pgstead.waiting import wait
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
@@ -44,8 +45,17 @@ def test_limits_keep_the_disk_from_filling_but_take_no_slot_by_surprise(own_fold
 
         read = "select count(*) from pg_logical_slot_get_changes('cdc', null, null)"
         ask(stack, *["checkpoint", read] * 3)
+
+        def has_caught_up() -> bool:
+            """The standby's copy of the slot follows later, and only while the subscriber reads."""
+            said = stack.run("plan", str(stack.file), code=None).stderr
+            ask(stack, "checkpoint", read)
+            return "would be lost" not in " ".join(said.split())
+
+        wait(has_caught_up, deadline=120, what="every copy of the slot to let go of its WAL")
         stack.up()
         assert stack.plan() == {}
+        ask(stack, *["checkpoint", read] * 3)
         with pytest.raises(psycopg.errors.ConfigurationLimitExceeded):
             ask(stack, "select count(*) from generate_series(1, 100000000)")
         stack.becomes_whole()

@@ -10,6 +10,7 @@ import pytest
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot
 from pgstead.clusters.patroni import settings, slots
+from pgstead.clusters.postgres import provider
 from pgstead.membership import PostgresAccess, Slot
 
 CDC = LogicalSlot("cdc", "shop", active=True, retained=0)
@@ -78,3 +79,16 @@ def test_a_lost_slot_is_neither_listed_for_patroni_nor_drift() -> None:
     assert lost_slots.noted(after) == {"cdc": "a restore", "unlisted": "a restore"}
     assert settings.difference(slots.with_lost(after, wanted), wanted) == {}
     assert lost_slots.given_up({"ttl": 20}, [], "a restore") == {"ttl": 20}
+
+
+def test_a_lower_limit_does_not_cost_a_standby_its_copy_of_a_slot() -> None:
+    target = provider.Target("postgres.shop", PostgresAccess(()), {}, {slots.KEPT_WAL: "1GB"})
+    running = Mock(parameters={slots.KEPT_WAL: Mock(value="-1")})
+
+    def refused(retained: int) -> str:
+        copy = LogicalSlot("cdc", "shop", active=False, retained=retained)
+        seen = {"postgres-2": provider.Looked({}, running, slots=[copy])}
+        return str(provider._refused_copies(target, running, seen).get(slots.REFUSED, ""))
+
+    assert refused(3 << 30).startswith("on postgres-2, replication slot cdc needs 3 GB of WAL")
+    assert refused(1 << 20) == ""

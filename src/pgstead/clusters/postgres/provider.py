@@ -96,12 +96,13 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Looked:
-    """What a server holds, if it is the primary, and the settings that it runs with."""
+    """What a server holds, if it is the primary, and its settings and subscribers' slots."""
 
     content: dict[str, Value | Unknown]
     configuration: Configuration
     notes: tuple[str, ...] = ()
     granted: grants.Seen = field(default_factory=grants.Seen)
+    slots: Sequence[LogicalSlot] = ()
 
 
 def targets(groups: Groups) -> dict[str, Target]:
@@ -229,7 +230,8 @@ class PostgresProvider(ClusterProvider):
         seen = {machine: looked[machine] for machine in target.servers if machine in there}
         granted = found.granted
         values = (
-            found.content
+            _refused_copies(target, found.configuration, seen)
+            | found.content
             | granted.values
             | _settings(target, seen, given.result(), self._own(target))
         )
@@ -274,8 +276,8 @@ class PostgresProvider(ClusterProvider):
         try:
             with connected(target, machine, self.previous) as server:
                 configuration = server.configuration(target.parameters)
+                there = slots.of_subscribers(server)
                 if machine == primary:
-                    there = slots.of_subscribers(server)
                     databases = server.databases()
                     notes = (
                         *slots.notes(there, target.access, databases),
@@ -287,7 +289,7 @@ class PostgresProvider(ClusterProvider):
                     granted = grants.seen(server, target.access, inside, self._values(target))
         except ClientError as error:
             return error
-        return Looked(held, configuration, notes, granted)
+        return Looked(held, configuration, notes, granted, there)
 
     def _values(self, target: Target) -> Mapping[str, Value]:
         """What the state has recorded."""
@@ -539,13 +541,32 @@ def _slots(
 ) -> Iterator[tuple[str, Value]]:
     """Slots that are in the way, and those that a standalone server should drop."""
     refused = list(slots.refusals(there, target.access, logical=target.logical))
-    if limit := seen.parameters.get(slots.KEPT_WAL):
-        wanted = target.parameters.get(slots.KEPT_WAL)
-        refused += slots.beyond_limit(there, target.access, limit.value, wanted)
+    refused += _beyond_limit(target, there, seen)
     if refused:
         yield slots.REFUSED, "; ".join(refused)
     if target.scope is None:
         yield from slots.dropped(target.access, lambda name: any(s.name == name for s in there))
+
+
+def _beyond_limit(
+    target: Target, there: Sequence[LogicalSlot], primary: Configuration
+) -> Iterator[str]:
+    if limit := primary.parameters.get(slots.KEPT_WAL):
+        wanted = target.parameters.get(slots.KEPT_WAL)
+        yield from slots.beyond_limit(there, target.access, limit.value, wanted)
+
+
+def _refused_copies(
+    target: Target, primary: Configuration, seen: Mapping[str, Looked | ClientError]
+) -> dict[str, Value | Unknown]:
+    """A standby's copy of a slot lets go of WAL later than the slot, so a limit ends it first."""
+    refused = [
+        f"on {machine}, {reason}"
+        for machine, looked in seen.items()
+        if isinstance(looked, Looked)
+        for reason in _beyond_limit(target, looked.slots, primary)
+    ]
+    return {slots.REFUSED: "; ".join(refused)} if refused else {}
 
 
 def _login(target: Target, machine: str, database: str = content.HOME) -> Login:
