@@ -153,8 +153,9 @@ class _ByGroup(LoadScopeScheduling):
 
         A cluster takes processor time while it waits, so a further one slows all of them down.
         """
-        if self.nodes.index(node) >= psutil.cpu_count():
-            self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
+        shortest = next(reversed(self.workqueue))
+        if self.nodes.index(node) >= psutil.cpu_count() and not shortest.startswith("unit/"):
+            self.workqueue.move_to_end(shortest, last=False)
         super()._assign_work_unit(node)
 
 
