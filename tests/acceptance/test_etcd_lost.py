@@ -1,14 +1,18 @@
 """All of etcd is lost: refused at once, made anew when told, and PostgreSQL never notices."""
 
+import os
+import signal
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from shutil import rmtree
 
+import psycopg
 import pytest
 
 from support.etcd_age import age_etcd
 from support.ledger import writing
-from support.members import eventually, kill, members
+from support.members import eventually, kill, mains, members
 from support.stack import Stack, stack_in
 
 pytestmark = pytest.mark.real
@@ -44,13 +48,15 @@ def refused(stack: Stack) -> str:
 
 
 def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
-    name = f"etcd.{stack.name}"
+    name, patroni = f"etcd.{stack.name}", f"patroni.{stack.name}"
     stack_members = members(stack)
     leader, started = stack.leader(), stack_members.started()
     timeline = stack_members.timeline(leader)
     age_etcd(stack)
     with writing(stack.dsn()) as ledger:
         lose(stack, *ETCD)
+        # An operator comes after minutes, when no Patroni has the configuration in its cache.
+        eventually(lambda: stack.plan().get(patroni, {}).get("action") == "unknown", 120)
         said = refused(stack)
         assert f"{', '.join(f'machine.{each}' for each in ETCD)}: is gone" in said
         assert "Patroni's leader key, dynamic configuration and history" in said
@@ -71,3 +77,29 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
     eventually(lambda: bool(stack_members.etcd.range(acting)))
     assert stack_members.timeline(leader) == timeline
     assert ledger.interruptions <= 1
+
+
+@pytest.mark.exhaustive
+def test_a_leader_that_stepped_down_meanwhile_leads_again_with_every_row(stack: Stack) -> None:
+    """Without etcd, a leader steps down as soon as one other member does not answer it."""
+    servers, leader = members(stack), stack.leader()
+    (standby,) = servers.postgres.keys() - {leader}
+    (patroni,) = mains(stack, standby, "patroni")
+
+    def stepped_down() -> bool:
+        with suppress(psycopg.OperationalError):
+            return servers.one(leader, "SELECT pg_is_in_recovery()") is True
+        return False
+
+    age_etcd(stack)
+    with writing(stack.dsn()) as ledger:
+        lose(stack, *ETCD)
+        os.kill(patroni, signal.SIGSTOP)
+        try:
+            eventually(stepped_down, 120)
+        finally:
+            os.kill(patroni, signal.SIGCONT)
+        stack.up("--recreate", f"etcd.{stack.name}")
+        stack.becomes_whole()
+        ledger.goes_on()
+    assert stack.plan() == {}

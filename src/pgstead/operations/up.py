@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
 from pgstead.clusters.etcd.users import AUTHENTICATION
-from pgstead.clusters.groups import PatroniScope, api
+from pgstead.clusters.groups import api
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.pooler.provider import await_logins
 from pgstead.clusters.recorded_members import with_token
@@ -181,18 +181,15 @@ def _carried_out(
     for cluster in made.renewed:
         session.state.record(with_token(cluster))
     first = _first_write(session, made, began)
-    applied = [made]
     with first.trying() if first else nullcontext():
         try:
-            rounds = partial(_rounds, session, applied, asking, first=first, recreate=recreate)
+            rounds = partial(_rounds, session, made, asking, first=first, recreate=recreate)
             changed = run_recorded(session, "up", rounds)
         finally:
             asking.warn(tuple(session.drain_warnings))
             session.drain_warnings.clear()
         _settled(session, made)
         if _repairs(made) and session.platform.has_servers:
-            for scope in _with_new_etcd(session, applied):
-                patroni_steps.log_in_again(session.platform, scope)
             await_serving(session, _in_sight(session, made))
         await_logins(session.live_groups, session.materials.server_passwords)
         ready = time.monotonic() - began
@@ -276,11 +273,13 @@ def _new_etcd(made: Plan) -> set[str]:
     }
 
 
-def _with_new_etcd(session: Session, applied: Sequence[Plan]) -> list[PatroniScope]:
-    """That a stopped etcd is empty shows only in the plan after its start."""
-    groups, new = session.groups, {name for made in applied for name in _new_etcd(made)}
-    clusters = {name for name, one in groups.etcd.items() if one.address in new}
-    return [one for one in groups.patroni.values() if one.first.etcd_cluster in clusters]
+def _join_new_etcd(session: Session, made: Plan) -> None:
+    """Until a Patroni uses the new etcd, no further plan can read its configuration."""
+    groups, new = session.groups, _new_etcd(made)
+    clusters = {name for name, cluster in groups.etcd.items() if cluster.address in new}
+    for scope in groups.patroni.values():
+        if scope.first.etcd_cluster in clusters and session.platform.has_servers:
+            patroni_steps.log_in_again(session.platform, scope)
 
 
 def _settled(session: Session, made: Plan) -> None:
@@ -293,15 +292,14 @@ def _settled(session: Session, made: Plan) -> None:
 
 def _rounds(
     session: Session,
-    plans: list[Plan],
+    made: Plan,
     asking: Asking,
     journal: AppliedJournal,
     *,
     first: FirstWrite | None,
     recreate: Collection[str],
 ) -> tuple[str, ...]:
-    """Apply the first plan, and what shows only afterwards. Each applied plan joins `plans`."""
-    made = plans[0]
+    """Apply the plan, and what shows only afterwards, such as that a stopped etcd is empty."""
     changed: list[str] = []
     with asking.watching() as shown:
         progress = Witness(shown, first, lambda: refresh_files(session))
@@ -310,7 +308,7 @@ def _rounds(
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
             apply(made, replace(run, leaders=lambda: planning.leaders(session)))
-            plans.append(made)
+            _join_new_etcd(session, made)
             changed.extend(change.address for change in made.pending)
             if not _unseen(session, made):
                 return tuple(changed)
