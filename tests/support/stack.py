@@ -127,8 +127,9 @@ class Stack:
         process = self.start(*words, command=command)
         try:
             out, err = process.communicate(timeout=self.deadline)
-        except subprocess.TimeoutExpired:
+        except BaseException:  # also the test's own time limit
             process.kill()
+            process.wait()
             raise
         return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 

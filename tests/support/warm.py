@@ -56,11 +56,13 @@ def run(
         beginning = Beginning(words, folder, environment, threading.get_native_id(), out, err)
         process = _server().Process(target=_become, args=(program, beginning))
         process.start()
-        process.join(seconds)
-        if process.exitcode is None:
+        try:
+            process.join(seconds)
+            if process.exitcode is None:
+                raise subprocess.TimeoutExpired(list(words), seconds)
+        finally:  # also at the test's own time limit: the command's lock would stop `destroy`
             process.kill()
             process.join()
-            raise subprocess.TimeoutExpired(list(words), seconds)
         told = out.read_text(), err.read_text()
         return subprocess.CompletedProcess(words, process.exitcode, *told)
 
