@@ -6,8 +6,8 @@ SHELL := /bin/bash
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
-# Tests wait for servers part of their time, but each further cluster takes processor time while idle.
-WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
+# A cluster takes processor time while it is idle, and misses its deadlines if it gets none.
+WORKERS ?= $(shell nproc)
 ROUNDS ?= 10
 # Each worker would otherwise compile all tests again.
 PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml $(TEST_OPTIONS)
@@ -65,9 +65,8 @@ production: dev ## the stack of docs/production.md on three hosts, with everythi
 virtual: dev ## two virtual machines on libvirt: etcd, and a PostgreSQL server of its own
 	$(PYTEST) -m 'virtual and not exhaustive' tests/e2e
 
-# Many of these have a cluster on three hosts. With more of them than processors, none gets on.
 exhaustive: dev ## kills at every step, other releases of Debian, and other variants
-	$(PYTEST) -n $(shell nproc) -m 'exhaustive and not virtual'
+	$(PYTEST) $(PARALLEL) -m 'exhaustive and not virtual'
 
 machines: dev ## all virtual machines and images, those of `make virtual` included
 	$(PYTEST) -m virtual

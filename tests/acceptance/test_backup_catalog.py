@@ -283,6 +283,7 @@ def test_what_a_new_leader_must_know_is_in_the_repository(server: BackupServer) 
     assert seen(server).verified is None
 
 
+@pytest.mark.exhaustive
 def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
     """Meanwhile the agent is reloaded, and takes new settings and a new program."""
     server.ask("backup", kind="full")

@@ -87,6 +87,7 @@ def problems(standby: BackupServer) -> str:
     return "; ".join(seen.troubles(healthy=False))
 
 
+@pytest.mark.exhaustive
 def test_a_standby_catches_up_though_every_answer_is_late(
     pair: tuple[BackupServer, BackupServer], open_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

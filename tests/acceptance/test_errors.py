@@ -111,6 +111,7 @@ def test_a_version_that_is_not_installed_is_refused(stack: Stack) -> None:
 # -- addresses
 
 
+@pytest.mark.exhaustive
 def test_an_address_that_is_taken_is_left_out_and_one_taken_later_is_told(stack: Stack) -> None:
     net = own_net()
     stack.write(platform={"kind": "local", "network": f"{net}.0/28"}, **standalone())
@@ -128,6 +129,7 @@ def test_an_address_that_is_taken_is_left_out_and_one_taken_later_is_told(stack:
     assert stack.status()["whole"]
 
 
+@pytest.mark.exhaustive
 def test_a_remembered_address_is_chosen_anew_while_nothing_was_made(stack: Stack) -> None:
     net = own_net()
     stack.write(platform={"kind": "local", "network": f"{net}.0/28"}, **standalone())
@@ -170,6 +172,7 @@ def network() -> Iterator[tuple[str, ...]]:
         yield ("nsenter", "--net", f"--target={pid}")
 
 
+@pytest.mark.exhaustive
 def test_a_wildcard_listener_is_named(own_folder: Path, network: tuple[str, ...]) -> None:
     with stack_in(own_folder, "t-errors", prefix=network) as stack:
         stack.write(**standalone())
@@ -182,6 +185,7 @@ def test_a_wildcard_listener_is_named(own_folder: Path, network: tuple[str, ...]
 # -- a server that cannot start, and a disk that is full
 
 
+@pytest.mark.exhaustive
 def test_a_server_that_dies_is_told_of_with_its_last_words(stack: Stack) -> None:
     stack.write(**standalone(postgres_params="-c 'work_mem=lots'"))
     said = stack.run("up", str(stack.file), "--yes", code=1, command=UNCHECKED).stderr
@@ -204,6 +208,7 @@ def namespace(own_folder: Path) -> Iterator[tuple[str, ...]]:
         yield ("nsenter", "--mount", f"--target={pid}")
 
 
+@pytest.mark.exhaustive
 def test_a_full_disk_is_told_and_room_is_enough_to_go_on(
     own_folder: Path, namespace: tuple[str, ...]
 ) -> None:

@@ -19,6 +19,7 @@ ONE = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"me
 WITH_VERSION = ONE | {"postgres": {"members": 1, "version": 17, "package_source": "postgresql"}}
 
 
+@pytest.mark.exhaustive
 def test_red_hat_and_other_systems_without_apt_are_refused(own_folder: Path) -> None:
     with hosts({"db1": "bookworm"}) as lab, lab.inside():
         host = lab.hosts["db1"]

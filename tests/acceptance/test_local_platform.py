@@ -351,6 +351,7 @@ def supervisors(case: LocalCase) -> set[int]:
     return eldest(those(living(), lambda one: config in one.cmdline()))
 
 
+@pytest.mark.exhaustive
 def test_machines_are_made_side_by_side_with_their_starts_apart(case: LocalCase) -> None:
     names = [f"m{number}" for number in range(4)]
     resources = [case.resource_of(case.machine(name, stagger=0.2)) for name in names]
@@ -364,12 +365,14 @@ def test_machines_are_made_side_by_side_with_their_starts_apart(case: LocalCase)
     assert min(gaps) > 0.1
 
 
+@pytest.mark.exhaustive
 def test_a_server_that_dies_while_starting_is_told_of_with_its_last_words(case: LocalCase) -> None:
     words = ("/bin/sh", "-c", "echo this cannot work; exit 3")
     with pytest.raises(PlatformError, match=r"died while starting.*\n.*\nthis cannot work"):
         case.create(case.machine(command=words))
 
 
+@pytest.mark.exhaustive
 def test_a_port_that_is_taken_is_told_of_with_who_took_it(case: LocalCase) -> None:
     machine = case.machine()
     with socket.create_server((machine.address, PORT)):
@@ -578,6 +581,7 @@ def run_unpacked(home: Path) -> None:
         case.platform.dispose(data=Data.DELETE)
 
 
+@pytest.mark.exhaustive
 def test_etcd_runs_from_unpacked_packages(case: LocalCase) -> None:
     """What `pgstead doctor --fix` does where there is no root."""
     if shutil.which("apt-get") is None:
@@ -662,6 +666,7 @@ def postmaster(case: LocalCase) -> int:
     return wait(accepting, deadline=60, what="PostgreSQL")
 
 
+@pytest.mark.exhaustive
 def test_postgresql_lives_on_while_its_patroni_is_taken_over(case: LocalCase) -> None:
     store = case.create(etcd(case))
     resource = case.create(patroni(case, store.place["address"]))

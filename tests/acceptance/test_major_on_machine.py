@@ -226,9 +226,8 @@ def recorded_version(found: Any) -> str:
     return str(one["recorded"])
 
 
-@pytest.mark.parametrize(
-    ("old", "new"), [(17, 18), pytest.param(15, 17, marks=pytest.mark.exhaustive)]
-)
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(("old", "new"), [(17, 18), (15, 17)])
 def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new: int) -> None:
     with lived_in_leader(open_folder, old, new) as leader, standby_of(leader) as standby:
         leader.sql(MORE)

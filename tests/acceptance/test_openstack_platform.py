@@ -121,6 +121,7 @@ def test_a_machine_keeps_its_data_when_it_is_made_anew(cloud: CloudProject) -> N
     stack.destroy()
 
 
+@pytest.mark.exhaustive
 def test_changes_disturb_as_little_as_they_can(cloud: CloudProject) -> None:
     stack = cloud.stack()
     stack.up(plain())
@@ -143,6 +144,7 @@ def test_changes_disturb_as_little_as_they_can(cloud: CloudProject) -> None:
     stack.destroy()
 
 
+@pytest.mark.exhaustive
 def test_a_file_system_that_did_not_grow_with_its_volume_is_grown_later(
     cloud: CloudProject,
 ) -> None:
@@ -377,6 +379,7 @@ def test_the_clouds_own_refusals_are_told_in_words(cloud: CloudProject) -> None:
     stack.destroy()
 
 
+@pytest.mark.exhaustive
 def test_all_by_user_data_where_nothing_gets_in(cloud: CloudProject) -> None:
     stack = cloud.stack(delivery="user_data")
     stack.up(plain())

@@ -19,6 +19,7 @@ from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer"),
     pytest.mark.timeout(300),
 ]
@@ -233,7 +234,6 @@ def test_dumps_hold_nothing_of_the_pooler_also_where_they_once_did(pooled: Poole
     assert pooled.ask() == "shop"
 
 
-@pytest.mark.exhaustive
 def test_a_release_is_checked_beforehand_and_brought_in_by_an_upgrade(folder: Path) -> None:
     here = folder / "upgraded"
     here.mkdir()

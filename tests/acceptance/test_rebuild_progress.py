@@ -80,6 +80,7 @@ def held_copy(server: BackupServer, data: Path) -> Iterator[psutil.Process]:
             child.kill()
 
 
+@pytest.mark.exhaustive
 def test_a_slow_copy_is_waited_for_and_one_that_stalls_is_not(server: BackupServer) -> None:
     data = server.folder("/copy")
     with (server.data / "more_than_is_ever_copied").open("wb") as hole:
@@ -104,6 +105,7 @@ def test_a_slow_copy_is_waited_for_and_one_that_stalls_is_not(server: BackupServ
             Throttle(lambda: None).wait(bool, progress_of(server, data))
 
 
+@pytest.mark.exhaustive
 def test_a_slow_replay_is_waited_for_and_one_that_stalls_is_not(server: BackupServer) -> None:
     data, given = server.folder("/copy"), server.folder("/given")
     server.sql("SELECT pg_create_physical_replication_slot('keeps', true)")

@@ -142,7 +142,9 @@ def test_while_one_hangs_the_other_gets_all_and_afterwards_both_have_it(
     assert not list(server.notes.rglob("hole"))
 
 
-@pytest.mark.parametrize(("broken", "working"), ORDERS)
+@pytest.mark.parametrize(
+    ("broken", "working"), [ORDERS[0], pytest.param(*ORDERS[1], marks=pytest.mark.exhaustive)]
+)
 def test_wal_is_dropped_only_for_the_one_that_stays_unavailable(
     server: BackupServer, broken: str, working: str
 ) -> None:

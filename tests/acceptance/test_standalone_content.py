@@ -56,6 +56,7 @@ def test_a_slot_is_made_put_back_and_dropped_by_name_only(stack: Stack) -> None:
     assert ask(stack, there) == []
 
 
+@pytest.mark.exhaustive
 def test_lines_of_ones_own_and_tls_settings(stack: Stack) -> None:
     write(stack, pg_hba=["hostssl all all all ldpa"])
     assert "ldpa" in stack.run("plan", str(stack.file), code=2).stderr
@@ -70,6 +71,7 @@ def test_lines_of_ones_own_and_tls_settings(stack: Stack) -> None:
     assert ask(stack, "show ssl_min_protocol_version") == ["TLSv1.3"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer")
 def test_a_pooler_is_added(stack: Stack) -> None:
     rules = [{"roles": ["shop"], "from": "10.0.0.0/8"}]

@@ -362,6 +362,7 @@ def test_what_was_deleted_is_gone_and_its_data_only_when_told_so(
         assert list(case.folder.iterdir()) == [] or data is not Data.DELETE
 
 
+@far_ones_exhaustive
 def test_what_cannot_be_seen_is_unknown_and_never_unchanged(case: PlatformCase) -> None:
     if case.kind == "memory":
         pytest.skip("everything can be seen there")

@@ -131,6 +131,7 @@ def test_disks_grow_while_the_machine_runs_and_never_shrink(stack: LibvirtStack)
         )
 
 
+@pytest.mark.exhaustive
 def test_memory_changes_with_a_restart(
     stack: LibvirtStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -231,6 +232,7 @@ def test_a_first_boot_that_fails_says_which_module_did(stack: LibvirtStack) -> N
         run(stack.platform().create(resource, {}))
 
 
+@pytest.mark.exhaustive
 def test_a_boot_that_does_not_finish_shows_the_consoles_last_lines(stack: LibvirtStack) -> None:
     stack.settings = {"reach": "none", "boot_deadline": 10}
     resource = stack.resource_of(machine())
@@ -241,6 +243,7 @@ def test_a_boot_that_does_not_finish_shows_the_consoles_last_lines(stack: Libvir
         run(platform.create(resource, {}))
 
 
+@pytest.mark.exhaustive
 def test_without_a_way_in_the_console_says_when_it_is_done(stack: LibvirtStack) -> None:
     (host,) = stack.platform().deployment.hosts
     volumes.upload(host, "default", "says.img", talking_disk(f"cloud-init\r\n{DONE}"))
@@ -260,6 +263,7 @@ def test_without_a_way_in_the_console_says_when_it_is_done(stack: LibvirtStack) 
     volumes.remove(host, "default", "says.img")
 
 
+@pytest.mark.exhaustive
 def test_an_image_may_lie_in_another_pool(stack: LibvirtStack) -> None:
     folder = stack.daemon.images / "pools" / "images"
     stack.daemon.inside(["mkdir", "-p", "-m", "711", str(folder.parent)])
@@ -335,6 +339,7 @@ def test_kvm_is_used_where_libvirt_offers_it(stack: LibvirtStack) -> None:
     assert stack.platform().deployment.virt_type(host) == ("kvm" if listed else "qemu")
 
 
+@pytest.mark.exhaustive
 def test_an_image_of_this_machine_is_uploaded_once_and_removed_in_the_end(
     stack: LibvirtStack,
 ) -> None:

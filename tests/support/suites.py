@@ -12,11 +12,9 @@ from collections.abc import Generator
 from pathlib import Path
 from typing import TypeVar
 
-import psutil
 import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
-from xdist.workermanage import WorkerController
 
 from support import exemptions
 from support.features import FEATURES, features_of
@@ -29,7 +27,6 @@ LONGEST_FIRST = (
     "acceptance/test_hosts_backup",
     "acceptance/test_hosts_second_backup_repository",
     "acceptance/clients",
-    "openstack",
     "acceptance/faults",
     "acceptance/upgrades",
     "acceptance/contents",
@@ -66,6 +63,7 @@ LONGEST_FIRST = (
     "acceptance/test_virtual_ip",
     "e2e/test_libvirt_platform",
     "acceptance/test_lifecycle",
+    "openstack",  # late, since its services then run until the worker ends
 )
 """Groups that start before all others, so that no worker is left alone with one at the end."""
 
@@ -147,16 +145,6 @@ class _ByGroup(LoadScopeScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         return group_of(nodeid)
-
-    def _assign_work_unit(self, node: WorkerController) -> None:
-        """Workers beyond one for each processor begin with the shortest groups.
-
-        A cluster takes processor time while it waits, so a further one slows all of them down.
-        """
-        shortest = next(reversed(self.workqueue))
-        if self.nodes.index(node) >= psutil.cpu_count() and not shortest.startswith("unit/"):
-            self.workqueue.move_to_end(shortest, last=False)
-        super()._assign_work_unit(node)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadScopeScheduling:

@@ -53,7 +53,7 @@ def stack(stack: Stack) -> Stack:
     [
         ((), "f"),
         (("--pooled",), "f"),
-        (("--direct",), "f"),
+        pytest.param(("--direct",), "f", marks=pytest.mark.exhaustive),
         pytest.param(("--read-only",), "t", marks=pytest.mark.exhaustive),
         pytest.param(("--direct", "--read-only"), "t", marks=pytest.mark.exhaustive),
     ],
@@ -65,6 +65,7 @@ def test_each_driver_connects(stack: Stack, words: tuple[str, ...], standby: str
             assert one.insists(WHO) == f"{ROLE}|{DATABASE}|{standby}|t", one.driver
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("words", [(), ("--pooled",)])
 def test_an_older_pg_of_node_verifies_the_server(stack: Stack, words: tuple[str, ...]) -> None:
     url = stack.dsn("--for", "node", "--with-password", *words)
@@ -100,6 +101,7 @@ class Place(TestCase):
 """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("words", [(), ("--pooled",)])
 def test_djangos_test_runner_creates_and_drops_its_database(
     stack: Stack, words: tuple[str, ...], tmp_path: Path
@@ -119,6 +121,7 @@ def test_djangos_test_runner_creates_and_drops_its_database(
         assert not client.execute("SELECT FROM pg_database WHERE datname ~ '^test_'").rowcount
 
 
+@pytest.mark.exhaustive
 def test_the_plain_string_has_no_timeouts_and_points_to_the_others(stack: Stack) -> None:
     done = stack.run("dsn", str(stack.file))
     assert "timeout" not in done.stdout
@@ -128,6 +131,7 @@ def test_the_plain_string_has_no_timeouts_and_points_to_the_others(stack: Stack)
     assert told["connections_with_timeouts"]["primary"] == stack.dsn("--for", "libpq")
 
 
+@pytest.mark.exhaustive
 def test_a_folder_holds_all_that_an_application_needs(stack: Stack, tmp_path: Path) -> None:
     there = tmp_path / "an other place"
     stack.run("env", str(stack.file), "--role", ROLE, "--to", "new/one", "--at", str(there))
@@ -173,6 +177,7 @@ def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
         psycopg.connect(printed, password="the first one")
 
 
+@pytest.mark.exhaustive
 def test_a_password_with_line_breaks_works_without_a_passfile(stack: Stack) -> None:
     for words in ((), ("--pooled",)):
         psycopg.connect(stack.dsn("--role", "poet", "--with-password", *words)).close()
@@ -227,6 +232,7 @@ def is_refused(host: str, port: int) -> bool:
         return client.connect_ex((host, port)) != 0
 
 
+@pytest.mark.exhaustive
 def test_libpq_moves_on_from_a_load_balancer_without_a_primary(stack: Stack) -> None:
     plain = stack.dsn()
     told = conninfo_to_dict(plain)

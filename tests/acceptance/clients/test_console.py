@@ -106,6 +106,7 @@ def test_a_switchover_shows_to_every_browser(
     assert not other.errors
 
 
+@pytest.mark.exhaustive
 def test_the_database_page_and_inspect_show_a_blocked_session(stack: Stack, page: Page) -> None:
     uri = stack.dsn()
     with psycopg.connect(uri) as holder, closing(psycopg.connect(uri)) as waiter:
@@ -251,6 +252,7 @@ def test_a_stack_that_is_down_and_a_console_that_is_gone(
         again.end()
 
 
+@pytest.mark.exhaustive
 def test_a_port_in_use_is_an_error(stack: Stack) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = str(listener.getsockname()[1])

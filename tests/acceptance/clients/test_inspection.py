@@ -151,6 +151,7 @@ def test_the_clusters_own_processes_are_not_ended(stack: Stack) -> None:
         assert "part of the cluster itself" in said
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("end", [inspection.cancel, inspection.terminate])
 def test_a_session_that_moves_on_during_the_question_is_left_alone(
     stack: Stack, sessions: Sessions, end: Callable[..., object]

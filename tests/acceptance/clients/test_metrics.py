@@ -122,6 +122,7 @@ def status_of(job: dict[str, Any], path: str, login: str = "", method: str = "GE
         return error.code
 
 
+@pytest.mark.exhaustive
 def test_the_password_is_good_for_metrics_and_nothing_else(stack: Stack) -> None:
     job, known = scrape_job(stack), "prometheus:PASSWORD"
     assert status_of(job, "/patroni/postgres-1", known) == 200
@@ -221,6 +222,7 @@ def test_the_command_prints_what_prometheus_collects(stack: Stack) -> None:
     assert len({one.labels["datname"] for one in found if one.name == "pg_database_size_bytes"}) > 1
 
 
+@pytest.mark.exhaustive
 def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
     lines = stack.run("logs", str(stack.file), "-n", "20000").stdout.splitlines()
     assert lines == sorted(lines, key=lambda line: line[:23])

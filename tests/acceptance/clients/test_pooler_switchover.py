@@ -22,6 +22,7 @@ LIMIT = 8
 """Seconds of `--wait-transactions`. Without a terminal, a wait is shown after five."""
 
 
+@pytest.mark.exhaustive
 def test_long_transactions_and_a_report_that_holds_up_the_replay(stack: Stack) -> None:
     require(stack, load_balancer={"members": 1, "pooler": {"mode": "transaction"}})
     pooled, leader = stack.dsn("--pooled"), stack.leader()

@@ -40,6 +40,7 @@ def nothing_left_open(stack: Stack) -> None:
         assert found == 0
 
 
+@pytest.mark.exhaustive
 def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     line = "hostssl app app 127.0.0.0/8 scram-sha-256"
     edit(stack, postgres={"pg_hba": [line], "access": None})

@@ -27,6 +27,7 @@ def connection(stack: Stack) -> Iterator[psycopg.Connection[Any]]:
         yield made
 
 
+@pytest.mark.exhaustive
 def test_a_stack_in_another_folder_comes_up_and_is_the_same_from_its_own(
     stack: Stack,
 ) -> None:
@@ -35,6 +36,7 @@ def test_a_stack_in_another_folder_comes_up_and_is_the_same_from_its_own(
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_names_are_any_that_postgresql_takes(connection: psycopg.Connection[Any]) -> None:
     assert one(connection, "SELECT current_user") == ROLE
     assert one(connection, "SELECT current_database()") == DATABASE
@@ -49,6 +51,7 @@ def test_texts_stay_as_they_were_written(stack: Stack, connection: psycopg.Conne
     assert TOKENS in (stack.machine("postgres-1") / "etc/patroni/patroni.yml").read_text()
 
 
+@pytest.mark.exhaustive
 def test_lists_are_lists(stack: Stack, connection: psycopg.Connection[Any]) -> None:
     with psycopg.connect(stack.dsn("--admin")) as admin:
         assert one(admin, "SHOW shared_preload_libraries") == "pg_stat_statements, auto_explain"

@@ -156,6 +156,7 @@ def test_a_drill_that_was_killed_is_put_right_by_the_next(stack: Stack) -> None:
     assert not has_table(stack)
 
 
+@pytest.mark.exhaustive
 def test_a_cluster_that_is_not_whole_is_not_drilled(stack: Stack) -> None:
     stack.run("stop", str(stack.file), "etcd-1", "--yes")
     try:

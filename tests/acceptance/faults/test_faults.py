@@ -295,6 +295,7 @@ def test_writes_wait_for_standbys_that_hear_nothing(stack: Stack, cluster: Drill
         write.result(DEADLINE)
 
 
+@pytest.mark.exhaustive
 def test_up_brings_back_what_a_killed_drill_left(stack: Stack, cluster: DrilledCluster) -> None:
     ALL["leader-frozen"].strike(cluster)
     problems = stack.status()["problems"]

@@ -183,6 +183,7 @@ def told(session: Session, end: str) -> int:
     return sum(one.text.endswith(end) for one in sentinel_events.events(session, 10_000))
 
 
+@pytest.mark.exhaustive
 def test_nothing_is_done_while_patroni_is_paused_or_a_command_works(
     stack: Stack, session: Session
 ) -> None:

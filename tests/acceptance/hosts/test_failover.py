@@ -51,7 +51,7 @@ def sentinel(stack: Stack) -> Iterator[Events]:
         pytest.param("leader-dead", marks=pytest.mark.exhaustive),  # `bulk-load` ends with it
         "leader-unplugged",
         pytest.param("leader-frozen", marks=pytest.mark.exhaustive),  # silent, as an unplugged one
-        "postgres-frozen",
+        pytest.param("postgres-frozen", marks=pytest.mark.exhaustive),
         "bulk-load",
     ],
 )

@@ -26,6 +26,7 @@ def test_the_first_up_logs_in_once_on_each_host(first_logins: dict[str, int]) ->
     assert first_logins == dict.fromkeys(THREE, 1)
 
 
+@pytest.mark.exhaustive
 def test_settings_are_sized_to_the_hosts_and_nothing_is_left_to_change(stack: Stack) -> None:
     plan = stack.json("plan")
     assert plan["changes"] == []

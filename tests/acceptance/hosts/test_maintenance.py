@@ -40,6 +40,7 @@ def outdate_patroni(host: Host) -> None:
     host.run("sh", "-c", f"cd {libraries} && rm -rf python3.10 && mv python3.11 python3.10")
 
 
+@pytest.mark.exhaustive
 def test_maintenance_hands_over_reboots_and_repairs_what_cannot_start(
     lab: Lab, stack: Stack
 ) -> None:

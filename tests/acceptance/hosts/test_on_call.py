@@ -49,6 +49,7 @@ def test_the_command_shows_the_cluster_and_runs_its_tools(lab: Lab, stack: Stack
     assert "has no backups" in host.ssh(COMMAND, "pgbackrest", "info", code=2).stderr
 
 
+@pytest.mark.exhaustive
 def test_patroni_does_not_repeat_that_nothing_happens(lab: Lab) -> None:
     """After a round with other messages, Patroni writes the line twice (`PatroniLogger.run`)."""
     log = lab.hosts["db2"].ssh(COMMAND, "logs", "patroni", "--lines=all").stdout

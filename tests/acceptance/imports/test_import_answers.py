@@ -150,6 +150,7 @@ def _answer(session: psycopg.Connection, query: str) -> object:
         session.rollback()
 
 
+@pytest.mark.exhaustive
 def test_each_role_gets_the_same_answers_and_refusals(sides: Sides) -> None:
     old, stack = sides.source, sides.stack
     require(stack, postgres={"roles": {role: {"password": PASSWORD} for role in ROLES[1:3]}})

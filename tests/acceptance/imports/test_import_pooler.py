@@ -46,6 +46,7 @@ def pooled(old: Source, ignored: str) -> Iterator[str]:
             pooler.kill()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(PGBOUNCER is None, reason="no pgbouncer")
 def test_a_pooler_and_a_refused_replication_are_named(sides: Sides) -> None:
     for ignored in ("options,replication", "extra_float_digits"):

@@ -86,6 +86,7 @@ def listed(sides: Sides) -> Iterator[Sides]:
     sql(sides.admin, AS_NEW, "postgres")
 
 
+@pytest.mark.exhaustive
 def test_roles_keep_their_attributes_and_their_logins(listed: Sides) -> None:
     old, stack = listed.source, listed.stack
     listed.create(ROLES)

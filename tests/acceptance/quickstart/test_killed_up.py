@@ -20,6 +20,7 @@ def test_an_up_that_was_killed_while_it_created_the_cluster_is_finished(stack: S
     assert ledger.errors == []
 
 
+@pytest.mark.exhaustive
 def test_max_connections_is_lowered_on_the_primary_first_by_an_up_that_is_killed(
     stack: Stack,
 ) -> None:

@@ -116,6 +116,7 @@ def test_no_file_with_a_secret_can_be_read_by_others(stack: Stack) -> None:
     assert found > 10
 
 
+@pytest.mark.exhaustive
 def test_history_output_logs_and_render_tell_what_they_should(stack: Stack, tmp_path: Path) -> None:
     file = str(stack.file)
     assert stack.json("history", file)[0]["outcome"] == "done"
@@ -127,6 +128,7 @@ def test_history_output_logs_and_render_tell_what_they_should(stack: Stack, tmp_
     assert not any(secret in rendered for secret in secrets(stack))
 
 
+@pytest.mark.exhaustive
 def test_expand_plans_the_same(stack: Stack, tmp_path: Path) -> None:
     before = stack.file.read_text()
     stack.file.write_text(stack.run("expand", str(stack.file)).stdout)

@@ -88,6 +88,7 @@ def test_a_stopped_service_is_started(stack: Stack) -> None:
     repaired(stack)
 
 
+@pytest.mark.exhaustive
 def test_settings_of_patroni(stack: Stack) -> None:
     patched(stack, {"ttl": 40, "postgresql": {"parameters": {"work_mem": "9MB"}}})
     said = words(stack)
@@ -165,6 +166,7 @@ def test_roles_of_postgresql(stack: Stack) -> None:
     repaired(stack)
 
 
+@pytest.mark.exhaustive
 def test_patroni_paused_by_hand_is_said_and_left(stack: Stack) -> None:
     patched(stack, {"pause": True})
     try:

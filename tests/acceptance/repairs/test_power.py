@@ -118,6 +118,7 @@ def test_one_machine_is_stopped_and_started(stack: Stack) -> None:
     assert stack.status()["whole"]
 
 
+@pytest.mark.exhaustive
 def test_a_stack_that_is_stopped_says_so_and_comes_back_with_its_data(stack: Stack) -> None:
     file = str(stack.file)
     stack.run("stop", file, "--yes")
@@ -222,6 +223,7 @@ def _heard(told: IO[str]) -> bool:
     return bool(select.select([told], [], [], 0)[0])
 
 
+@pytest.mark.exhaustive
 def test_names_that_do_not_exist_are_told_with_those_that_do(stack: Stack) -> None:
     file = str(stack.file)
     for command in (["logs"], ["start"], ["stop", "--yes"]):

@@ -57,6 +57,7 @@ def test_the_trial_finds_a_patroni_that_could_not_start_or_ask_the_others(
     assert "CERTIFICATE_VERIFY_FAILED" in refused["Patroni postgres-2"]
 
 
+@pytest.mark.exhaustive
 def test_status_and_alerts_name_the_members_that_the_holder_of_the_leader_key_waits_for(
     stack: Stack,
 ) -> None:

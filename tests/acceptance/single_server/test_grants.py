@@ -107,6 +107,7 @@ def server(own_folder: Path) -> Iterator[Server]:
         yield made
 
 
+@pytest.mark.exhaustive
 def test_roles_get_what_the_grants_say(stack: Stack) -> None:
     server = Server(stack, single_server.SERVER, passwords={})
     server.write()

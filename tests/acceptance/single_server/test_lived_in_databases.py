@@ -46,6 +46,7 @@ def stack(stack: Stack) -> Stack:
     return stack
 
 
+@pytest.mark.exhaustive
 def test_any_password_works_by_passfile_and_through_the_pooler(stack: Stack) -> None:
     assert ask(stack.dsn("--admin"), "select 1", password=MD5) == [1]
     pooled = stack.dsn("--pooled", "--role=mart")
@@ -75,6 +76,7 @@ def test_settings_of_roles_and_databases_do_not_hold_for_pgstead(stack: Stack) -
     assert ask(stack.dsn("--role", name), "select current_database()") == [name]
 
 
+@pytest.mark.exhaustive
 def test_an_extension_without_the_schema_public_is_left_to_its_user(stack: Stack) -> None:
     up(stack, databases={"bare": {}})
     admin = stack.dsn("--admin")
@@ -92,6 +94,7 @@ def test_the_superuser_is_let_in_again_whatever_is_set(stack: Stack) -> None:
         up(stack)
 
 
+@pytest.mark.exhaustive
 def test_roles_that_cannot_log_in_are_named_and_repaired(stack: Stack) -> None:
     admin, mart = stack.dsn("--admin"), stack.dsn("--role=mart")
     changes = {
@@ -118,6 +121,7 @@ def test_roles_that_cannot_log_in_are_named_and_repaired(stack: Stack) -> None:
     ask(admin, "grant connect on database mart to public")
 
 
+@pytest.mark.exhaustive
 def test_a_role_without_any_database_is_named(stack: Stack) -> None:
     admin = stack.dsn("--admin")
     names = ask(admin, "select quote_ident(datname) from pg_database where not datistemplate")
@@ -130,6 +134,7 @@ def test_a_role_without_any_database_is_named(stack: Stack) -> None:
         ask(admin, f"grant connect on database {', '.join(names)} to public")
 
 
+@pytest.mark.exhaustive
 def test_a_test_runner_creates_and_drops_its_database(stack: Stack) -> None:
     admin, mart = stack.dsn("--admin"), stack.dsn("--role=mart")
     ask(admin, "alter role long createdb")

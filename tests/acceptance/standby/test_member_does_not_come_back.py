@@ -26,6 +26,7 @@ def in_effect(stack: Stack) -> set[object]:
     return {servers.setting(name, "shared_buffers") for name in servers.postgres}
 
 
+@pytest.mark.exhaustive
 def test_a_setting_that_stops_a_member_is_undone(stack: Stack) -> None:
     standby.replicate(stack, synchronous=True)
     before = standby.shared_buffers(stack)

@@ -133,6 +133,7 @@ def reload(stack: Stack) -> None:
     eventually(lambda: bool(workers(stack) - before), DEADLINE)
 
 
+@pytest.mark.exhaustive
 def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack: Stack) -> None:
     leader = stack.leader()
     with ExitStack() as opened:

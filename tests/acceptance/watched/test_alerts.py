@@ -100,6 +100,7 @@ def a_test_message_reaches_the_command(cluster: Stack, desk: Path) -> None:
     assert told(desk) == f"test\n{cluster.name}: this is a test of pgstead's alerts\n"
 
 
+@pytest.mark.exhaustive
 def test_a_webhook_that_refuses_is_told_without_its_address(server: Stack, hook: Hook) -> None:
     hook.posted.clear()
     wait(lambda: "/alive" in hook.called, deadline=60, what="a heartbeat")

@@ -34,6 +34,7 @@ def running(stack: Stack) -> dict[str, bool]:
     return {one["machine"]: one["agent"]["running"] for one in members if one["agent"]}
 
 
+@pytest.mark.exhaustive
 def test_an_agent_that_hangs_is_a_problem_until_it_goes_on(cluster: Stack) -> None:
     assert running(cluster) == dict.fromkeys(NAMES, True)
     agent = agent_of(cluster, NAMES[1])
@@ -62,6 +63,7 @@ def test_an_agent_whose_package_is_gone_is_a_problem_until_it_is_back(cluster: S
     cluster.becomes_whole()
 
 
+@pytest.mark.exhaustive
 def test_a_command_holds_only_agents_that_act(
     cluster: Stack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
