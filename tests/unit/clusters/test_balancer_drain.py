@@ -19,9 +19,10 @@ from pgstead.operations.maintenance import Resting
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.session.providers import real_providers
 from pgstead.operations.up import up
-from pgstead.platforms.memory import MemoryPlatform, MemoryProvider
+from pgstead.platforms.memory import MemoryProvider
 from pgstead.reach.base import Finished
 from support.asking import ASKING
+from support.simulation import give_abilities
 
 NAME = "load-balancer-1"
 STACK = """
@@ -71,9 +72,8 @@ def hosts(file: Path, monkeypatch: pytest.MonkeyPatch) -> Hosts:
             run=lambda command: hosts.run(machine, command), read=lambda _path: None
         )
 
-    for name in ("hosts", "machines_on", "boot_of", "reboot"):
-        monkeypatch.setattr(MemoryPlatform, name, lambda *_: (), raising=False)
-    monkeypatch.setattr(MemoryPlatform, "reach", reach)
+    unused = dict.fromkeys(("hosts", "machines_on", "boot_of", "reboot"), lambda *_: ())
+    give_abilities(monkeypatch, reach=reach, **unused)
     return hosts
 
 

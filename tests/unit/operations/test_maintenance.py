@@ -21,8 +21,8 @@ from pgstead.operations.maintenance import Resting, begin
 from pgstead.operations.power import start
 from pgstead.operations.session import RESTORE, open_session
 from pgstead.operations.up import up
-from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING
+from support.simulation import give_abilities
 
 STACK = """
 name: rest
@@ -40,13 +40,13 @@ HOSTS = {
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A stack whose machines share three hosts, of which db2 is in maintenance."""
     monkeypatch.setenv("HOME", str(tmp_path))
-    for name, what in {
-        "hosts": HOSTS,
-        "machines_on": lambda _, host: HOSTS[host],
-        "boot_of": lambda _, host: host,
-        "reboot": lambda *_: None,
-    }.items():
-        monkeypatch.setattr(MemoryPlatform, name, what, raising=False)
+    give_abilities(
+        monkeypatch,
+        hosts=HOSTS,
+        machines_on=lambda _, host: HOSTS[host],
+        boot_of=lambda _, host: host,
+        reboot=lambda *_: None,
+    )
     path = tmp_path / "stack.yaml"
     path.write_text(STACK)
     up(path, ASKING)

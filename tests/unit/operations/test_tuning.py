@@ -21,6 +21,7 @@ from pgstead.platforms.cloud_init import unit
 from pgstead.platforms.hosts.capacity import _read
 from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING
+from support.simulation import give_abilities
 
 CLUSTER = """
 name: sized
@@ -58,7 +59,7 @@ def sizes(monkeypatch: pytest.MonkeyPatch) -> Sizes:
             raise size
         return Capacity(size * 1024 + 512, 2, 100 * 1024)
 
-    monkeypatch.setattr(MemoryPlatform, "capacity", capacity, raising=False)
+    give_abilities(monkeypatch, capacity=capacity)
     return found
 
 
