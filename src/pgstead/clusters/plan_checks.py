@@ -73,14 +73,15 @@ def check_locales(plan: Plan) -> None:
 
 def check_slots(plan: Plan) -> None:
     """Raise `Refused` if a subscriber would lose its slot, or a slot would stop PostgreSQL."""
+    hints = {
+        slots.REFUSED: "list the slot in `slots` as it is; once it is inactive,"
+        f" {how_to_drop('NAME')}",
+        slots.BEYOND_LIMIT: f"let the subscriber catch up, or set a higher {slots.KEPT_WAL}",
+    }
     for change in plan.pending:
-        for one in change.differences:
-            if one.key == slots.REFUSED:
-                raise Refused(
-                    str(one.before),
-                    hint="list the slot in `slots` as it is; once it is inactive,"
-                    f" {how_to_drop('NAME')}",
-                )
+        for difference in change.differences:
+            if difference.key in hints:
+                raise Refused(str(difference.before), hint=hints[difference.key])
 
 
 def check_joining(groups: Groups, plan: Plan) -> None:

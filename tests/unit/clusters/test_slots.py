@@ -88,7 +88,7 @@ def test_a_lower_limit_does_not_cost_a_standby_its_copy_of_a_slot() -> None:
     def refused(retained: int) -> str:
         copy = LogicalSlot("cdc", "shop", active=False, retained=retained)
         seen = {"postgres-2": provider.Looked({}, running, slots=[copy])}
-        return str(provider._refused_copies(target, running, seen).get(slots.REFUSED, ""))
+        return str(provider._slots_beyond_limit(target, running, seen).get(slots.BEYOND_LIMIT, ""))
 
     assert refused(3 << 30).startswith("on postgres-2, replication slot cdc needs 3 GB of WAL")
     assert refused(1 << 20) == ""

@@ -35,6 +35,8 @@ from pgstead.waiting import wait
 KEPT_WAL = "max_slot_wal_keep_size"
 REFUSED = "slots_in_the_way"
 """Observed only where the stack file cannot be applied to the slots that exist; it says why."""
+BEYOND_LIMIT = "slots_beyond_the_limit"
+"""Observed only where a lower `KEPT_WAL` would invalidate slots; it says which."""
 
 UNGUARDED = "unguarded_slots"
 """Observed only where Patroni would still recreate a slot that is lost."""
@@ -101,8 +103,7 @@ def beyond_limit(
         if slot.retained >> 20 > after and not slot.lost and slot.name not in going:
             yield (
                 f"replication slot {slot.name} needs {format_size(slot.retained)} of WAL, and would"
-                f" be lost with {KEPT_WAL} {wanted}: let its subscriber catch up, or give that"
-                " parameter a higher value"
+                f" be lost with {KEPT_WAL} {wanted}"
             )
 
 

@@ -230,8 +230,8 @@ class PostgresProvider(ClusterProvider):
         seen = {machine: looked[machine] for machine in target.servers if machine in there}
         granted = found.granted
         values = (
-            _refused_copies(target, found.configuration, seen)
-            | found.content
+            found.content
+            | _slots_beyond_limit(target, found.configuration, looked)
             | granted.values
             | _settings(target, seen, given.result(), self._own(target))
         )
@@ -283,7 +283,7 @@ class PostgresProvider(ClusterProvider):
                         *slots.notes(there, target.access, databases),
                         *obstacles.lasting(target.access, server.roles(), databases),
                     )
-                    held.update(_slots(target, there, configuration))
+                    held.update(_slots(target, there))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                     inside = partial(self._inside, target, machine)
                     granted = grants.seen(server, target.access, inside, self._values(target))
@@ -536,37 +536,26 @@ def _refresh_pending_restart(member: PatroniMember, *, waiting: bool) -> None:
         )
 
 
-def _slots(
-    target: Target, there: Sequence[LogicalSlot], seen: Configuration
-) -> Iterator[tuple[str, Value]]:
+def _slots(target: Target, there: Sequence[LogicalSlot]) -> Iterator[tuple[str, Value]]:
     """Slots that are in the way, and those that a standalone server should drop."""
-    refused = list(slots.refusals(there, target.access, logical=target.logical))
-    refused += _beyond_limit(target, there, seen)
-    if refused:
+    if refused := list(slots.refusals(there, target.access, logical=target.logical)):
         yield slots.REFUSED, "; ".join(refused)
     if target.scope is None:
         yield from slots.dropped(target.access, lambda name: any(s.name == name for s in there))
 
 
-def _beyond_limit(
-    target: Target, there: Sequence[LogicalSlot], primary: Configuration
-) -> Iterator[str]:
-    if limit := primary.parameters.get(slots.KEPT_WAL):
-        wanted = target.parameters.get(slots.KEPT_WAL)
-        yield from slots.beyond_limit(there, target.access, limit.value, wanted)
-
-
-def _refused_copies(
-    target: Target, primary: Configuration, seen: Mapping[str, Looked | ClientError]
+def _slots_beyond_limit(
+    target: Target, primary: Configuration, members: Mapping[str, Looked | ClientError]
 ) -> dict[str, Value | Unknown]:
-    """A standby's copy of a slot lets go of WAL later than the slot, so a limit ends it first."""
-    refused = [
+    """On every member: a standby's copy of a slot lets go of WAL later than the slot."""
+    limit, wanted = primary.parameters.get(slots.KEPT_WAL), target.parameters.get(slots.KEPT_WAL)
+    lost = [
         f"on {machine}, {reason}"
-        for machine, looked in seen.items()
-        if isinstance(looked, Looked)
-        for reason in _beyond_limit(target, looked.slots, primary)
+        for machine, looked in sorted(members.items())
+        if limit and isinstance(looked, Looked)
+        for reason in slots.beyond_limit(looked.slots, target.access, limit.value, wanted)
     ]
-    return {slots.REFUSED: "; ".join(refused)} if refused else {}
+    return {slots.BEYOND_LIMIT: "; ".join(lost)} if lost else {}
 
 
 def _login(target: Target, machine: str, database: str = content.HOME) -> Login:
