@@ -11,7 +11,6 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
-@pytest.mark.exhaustive
 def test_the_examples_switch_over_and_restore(stack: Stack, uri: str) -> None:
     leader = stack.leader()
     code = program().replace('"pgstead.yaml"', repr(stack.file.name))
