@@ -69,7 +69,7 @@ def test_a_second_signal_ends_it_at_once(rehearsed: Stack, number: signal.Signal
     process.send_signal(number)
     code, said = ended(process)
     assert code == 130
-    assert said.splitlines()[-1].startswith("stopped at once")
+    assert "stopped at once" in said  # another thread may print before the process has ended
     assert latest(rehearsed) == "interrupted"
     assert len(rehearsed.up()["changed"]) == 7
     assert rehearsed.plan() == {}
