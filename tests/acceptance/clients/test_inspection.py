@@ -140,6 +140,7 @@ def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     wait(lambda: not listed(stack), deadline=30, what="all to be free")
 
 
+@pytest.mark.exhaustive
 def test_the_clusters_own_processes_are_not_ended(stack: Stack) -> None:
     own = [one for one in listed(stack, "--all").values() if one["own"]]
     for found in (

@@ -207,6 +207,7 @@ def that_maintenance_has_fired_no_alert(server: Prometheus) -> None:
     assert names <= set(OF_THE_TESTS_MACHINE)
 
 
+@pytest.mark.exhaustive
 def test_the_command_prints_what_prometheus_collects(stack: Stack) -> None:
     with awkward_settings(stack.dsn("--admin"), "postgres"):
         found = list(samples(stack.run("metrics", str(stack.file)).stdout))

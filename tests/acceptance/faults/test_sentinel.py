@@ -100,6 +100,7 @@ def test_a_leader_whose_machine_is_dead(stack: Stack, session: Session) -> None:
     fenced(stack, session, stack.leader(), "dead")
 
 
+@pytest.mark.exhaustive
 def test_a_leader_that_is_frozen(stack: Stack, session: Session) -> None:
     stack.run("switchover", str(stack.file), "--yes")  # which leaves traces in etcd
     stack.becomes_whole()

@@ -18,6 +18,7 @@ def test_the_first_up_brings_an_extension_and_a_locale(stack: Stack) -> None:
         assert client.execute("select count(*) from hypopg()").fetchone() == (0,)
 
 
+@pytest.mark.exhaustive
 def test_a_misspelt_extension_is_refused(stack: Stack) -> None:
     with editing(stack) as document:
         document["cluster"]["postgres"]["databases"]["app"] = {"extensions": ["pg_tgrm"]}

@@ -49,7 +49,7 @@ def sentinel(stack: Stack) -> Iterator[Events]:
     "fault",
     [
         pytest.param("leader-dead", marks=pytest.mark.exhaustive),  # `bulk-load` ends with it
-        "leader-unplugged",
+        pytest.param("leader-unplugged", marks=pytest.mark.exhaustive),
         pytest.param("leader-frozen", marks=pytest.mark.exhaustive),  # silent, as an unplugged one
         pytest.param("postgres-frozen", marks=pytest.mark.exhaustive),
         "bulk-load",

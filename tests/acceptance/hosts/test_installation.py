@@ -22,6 +22,7 @@ def test_each_host_has_one_machine_of_each_kind(lab: Lab, stack: Stack) -> None:
     }
 
 
+@pytest.mark.exhaustive
 def test_the_first_up_logs_in_once_on_each_host(first_logins: dict[str, int]) -> None:
     assert first_logins == dict.fromkeys(THREE, 1)
 
@@ -46,6 +47,7 @@ def test_the_pooler_of_each_host_takes_clients(lab: Lab, stack: Stack) -> None:
             assert client.execute("select 1").fetchone() == (1,)
 
 
+@pytest.mark.exhaustive
 def test_needrestart_leaves_the_servers_alone(lab: Lab) -> None:
     rule = lab.hosts["db1"].run("cat", "/etc/needrestart/conf.d/pgstead.conf").stdout
     assert "qr(^pgstead_)" in rule

@@ -16,6 +16,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
+@pytest.mark.exhaustive
 def test_the_command_shows_the_cluster_and_runs_its_tools(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
 

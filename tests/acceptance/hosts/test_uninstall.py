@@ -11,6 +11,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
+@pytest.mark.exhaustive
 def test_nothing_is_left_but_packages(
     lab: Lab, stack: Stack, first_snapshot: dict[str, str]
 ) -> None:

@@ -11,6 +11,7 @@ from support.stack_edits import edit
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.exhaustive
 @pytest.mark.timeout(900)
 def test_settings_change_by_reload_or_by_a_rolling_restart_with_one_switchover(
     stack: Stack,
