@@ -1,6 +1,7 @@
 """What commands are forked from has imported this: their code, and the models of stack files."""
 
 import gc
+import logging
 import os
 import threading
 from contextlib import suppress
@@ -28,6 +29,8 @@ for found in walk_packages(pgstead.__path__, "pgstead."):
     if not found.name.endswith("__main__"):
         with suppress(ImportError):  # of what is not installed
             import_module(found.name)
+# No command imports the library, whose handler keeps logged warnings from standard error.
+logging.getLogger("pgstead").handlers.clear()
 
 with TemporaryDirectory(prefix="pgstead-") as name, patch.dict(os.environ, HOME=name):
     file = Path(name) / "stack.yaml"
