@@ -114,9 +114,9 @@ def under_a_writer(stack: Stack) -> Iterator[Ledger]:
     assert stack.plan() == {}
 
 
-def slowly(true: Callable[[], bool], what: str) -> None:
-    """Wait for a condition that is expensive to check."""
-    wait(true, deadline=REJOINED, what=what, interval=(0.5, 2))
+def slowly(true: Callable[[], bool], what: str, seen: Callable[[], str] = str) -> None:
+    """Wait for a condition that is expensive to check; `seen` is what to tell if it fails."""
+    wait(true, deadline=REJOINED, what=what, interval=(0.5, 2), error=seen)
 
 
 def test_a_cluster_of_containers_boots_changes_and_is_adopted(
@@ -357,7 +357,11 @@ def a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(
             ledger.goes_on(180, rows=10)
             with domain(daemon, leader) as found:
                 found.suspend()
-            slowly(lambda: f"{leader} is running again" in happened(stack), "the restart")
+            slowly(
+                lambda: f"{leader} is running again" in happened(stack),
+                "the restart",
+                lambda: "; ".join(happened(stack)),
+            )
             ledger.goes_on(180, rows=10)
     finally:
         process.send_signal(signal.SIGINT)
