@@ -353,3 +353,26 @@ def test_a_copy_whose_writer_was_killed_between_its_renames_is_kept(site: Site) 
     for name in site.names:
         (site.place(name) / "state").rename(site.place(name) / "state.former")
     assert site.seen_by("second") == {"a"}
+
+
+def test_a_release_does_not_wait_for_a_keeper_that_was_frozen_all_along(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    thawed, send = threading.Event(), Site._send
+
+    def frozen(self: Site, name: str, words: Sequence[str], text: str) -> str:
+        if name != "db3":
+            return send(self, name, words, text)
+        thawed.wait(60)
+        thawed.set()
+        raise Unreachable("db3 is frozen")
+
+    monkeypatch.setattr(keepers, "RELEASE_SECONDS", 120)
+    monkeypatch.setattr(Site, "_send", frozen)
+    try:
+        site.add("first", "b")
+        assert not thawed.is_set()
+    finally:
+        thawed.set()
+    site.add("second", "c")
+    assert site.seen_by("third") == {"a", "b", "c"}

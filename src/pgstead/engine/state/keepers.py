@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import starmap
 
 from pgstead import deadline
 from pgstead.computer import seconds_since_boot
@@ -203,6 +204,7 @@ class Lease:
         self._copy: Copy | None = None
         self._round = 0
         self._last_verb = ""
+        self._silent: Collection[str] = ()
 
     def take(self, keepers: Mapping[str, Send], alive: Collection[str]) -> Answers:
         """Ask the keepers that are `alive` for the lock; returns their answers, with their copies.
@@ -211,7 +213,7 @@ class Lease:
         the other gets none.
         """
         arguments, began = ("lock", *self._arguments), seconds_since_boot()
-        order = sorted(alive)
+        order, self._silent = sorted(alive), keepers.keys() - alive
         answers = {name: ask(keepers[name], arguments) for name in order[:1]}
         if all(answer.grants(self.token) for answer in answered(answers).values()):
             answers |= ask_all({name: keepers[name] for name in order[1:]}, arguments)
@@ -264,15 +266,22 @@ class Lease:
         return {name: error for name, error in answers.items() if isinstance(error, PgsteadError)}
 
     def end(self, *, remove: bool = False) -> None:
-        """Release the lock once the reachable keepers have the latest copy, or `remove` theirs."""
+        """Release the lock once the reachable keepers have the latest copy, or `remove` theirs.
+
+        A release does not wait for a keeper that has been silent since before `take`: the sentinel
+        locks for each step against a frozen machine, and its own lease would expire meanwhile.
+        """
+
+        def is_over(name: str, link: _Link) -> bool:
+            is_silent = name in self._silent and link.answer is None and not remove
+            return link.ended or _has_failed(link) or is_silent
+
         with self._changed:
             self._last_verb = "remove" if remove else "release"
             self._changed.notify_all()
             with waiting_for("the machines to release the lock", RELEASE_SECONDS):
-                links = self._links.values()
-                self._changed.wait_for(
-                    lambda: all(link.ended or _has_failed(link) for link in links), RELEASE_SECONDS
-                )
+                links = self._links.items()
+                self._changed.wait_for(lambda: all(starmap(is_over, links)), RELEASE_SECONDS)
 
     def _confirming_keepers(self, since: int) -> list[str]:
         return [
