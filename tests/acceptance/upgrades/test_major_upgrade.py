@@ -482,6 +482,49 @@ def way_back(stack: Stack) -> str:
     return "".join(stack.status()["upgrade"])
 
 
+def await_following(stack: Stack) -> None:
+    wait(
+        lambda: "is possible until" in way_back(stack),
+        deadline=120,
+        what="the old version to follow",
+        error=lambda: way_back(stack),
+        interval=SLOWLY,
+    )
+
+
+@contextmanager
+def catalog_rows_removed(stack: Stack) -> Iterator[None]:
+    """Whichever member leads drops temporary tables, and vacuums their rows away at once."""
+    ended, dsn = threading.Event(), stack.dsn("--admin", "--database", "app")
+    servers = members(stack)
+
+    def report_xmin(interval: str) -> None:
+        """A standby's report would otherwise keep the rows for ten seconds."""
+        for name in servers.postgres:
+            servers.execute(name, f"ALTER SYSTEM SET wal_receiver_status_interval = {interval}")
+            servers.execute(name, "SELECT pg_reload_conf()")
+
+    def remove() -> None:
+        while not ended.wait(0.5):
+            with (
+                suppress(psycopg.OperationalError),
+                psycopg.connect(dsn, autocommit=True) as client,
+            ):
+                client.execute("CREATE TEMP TABLE mine (id serial PRIMARY KEY)")
+                client.execute("DROP TABLE mine")
+                client.execute("VACUUM pg_class")
+
+    report_xmin("1")
+    with ThreadPoolExecutor() as threads:
+        removing = threads.submit(remove)
+        try:
+            yield
+        finally:
+            ended.set()
+        removing.result()
+    report_xmin("DEFAULT")
+
+
 def leaves_nothing(stack: Stack) -> None:
     assert way_back(stack) == ""
     assert stack.plan() == {}
@@ -540,16 +583,11 @@ def rolled_back_with_every_row(
         assert "is possible until" in done["way_back"]
         assert stack.plan() == {}
         ask(stack, "UPDATE kept SET text = 'new' WHERE id < 4; DELETE FROM kept WHERE id = 7")
-        ask(stack, "CREATE TEMP TABLE mine (id serial PRIMARY KEY); DROP TABLE mine")
-        stack.run("switchover", file, "--yes")
-        stack.becomes_whole()
+        with catalog_rows_removed(stack):
+            stack.run("switchover", file, "--yes")
+            stack.becomes_whole()
         assert ask(stack, another, ODD) == 1
-        wait(
-            lambda: "is possible until" in way_back(stack),
-            deadline=120,
-            what="the old version to follow",
-            interval=SLOWLY,
-        )
+        await_following(stack)
         ((version, *rows),) = sums(stack)
         assert version == new
         yield
@@ -604,12 +642,7 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
             back(stack.file, accept=accept, say=print)
     assert ask(stack, "SELECT text FROM kept WHERE id = 0") == "last"
     assert stack.leader() == source  # no other member has the slots
-    wait(
-        lambda: "is possible until" in way_back(stack),
-        deadline=120,
-        what="the old version to follow",
-        interval=SLOWLY,
-    )
+    await_following(stack)
 
     ask(stack, "SELECT lo_put(4711, 0, 'L')")
     assert "large objects of database app were changed" in way_back(stack)

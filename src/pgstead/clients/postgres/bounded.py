@@ -60,6 +60,36 @@ class BoundedConnection(psycopg.Connection[Any]):
                 self.close()
 
 
+def send_upstream(connection: psycopg.Connection[Any], start: str, message: bytes) -> None:
+    """Begin streaming with the command `start`, send one message of a standby, and end it."""
+    server, statuses = connection.pgconn, psycopg.pq.ExecStatus
+
+    def results() -> Generator[Any, Any, None]:
+        """Up to the last one, or to the one that begins the stream."""
+        while True:
+            while server.flush() or server.is_busy():
+                yield psycopg.waiting.Wait.R
+                server.consume_input()
+            result = server.get_result()
+            if result is None or result.status == statuses.COPY_BOTH:
+                return
+            if result.status == statuses.FATAL_ERROR:
+                raise psycopg.OperationalError(result.error_message.decode(errors="replace"))
+
+    def exchange() -> Generator[Any, Any, None]:
+        server.send_query(start.encode())
+        yield from results()
+        server.put_copy_data(message)
+        server.put_copy_end()
+        while (size := server.get_copy_data(1)[0]) >= 0:
+            if not size:
+                yield psycopg.waiting.Wait.R
+                server.consume_input()
+        yield from results()
+
+    connection.wait(exchange())
+
+
 def _watched(
     exchange: Generator[Any, Any, Any], connection: BoundedConnection
 ) -> Generator[Any, Any, Any]:

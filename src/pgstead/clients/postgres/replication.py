@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
@@ -74,6 +76,23 @@ class ReplicationStatements(Statements):
     def create_slot(self, name: str, plugin: str) -> None:
         """Create a logical slot for this database; that waits for running transactions."""
         self.rows("select pg_catalog.pg_create_logical_replication_slot(%s, %s)", name, plugin)
+
+    def keep_catalog(self, horizons: Iterable[int]) -> None:
+        """Keep the catalog rows that slots with these `catalog_xmin` need, until the session ends.
+
+        The session must be a WAL sender's. It sends the feedback of a standby with such slots.
+        """
+        from pgstead.clients.postgres.bounded import send_upstream  # noqa: PLC0415 - heavy
+
+        newest = int(self.texts("select txid_snapshot_xmax(txid_current_snapshot())")[0])
+        # The ids wrap around, and the server ignores one that it has not seen yet.
+        ages = ((newest - horizon + 2**31) % 2**32 - 2**31 for horizon in horizons)
+        epoch, oldest = divmod(newest - max(0, *ages), 2**32)
+        slot = f"pgstead_horizon_{self._connection.info.backend_pid}"
+        self.run(f"CREATE_REPLICATION_SLOT {slot} TEMPORARY PHYSICAL")
+        start = f"START_REPLICATION SLOT {slot} PHYSICAL {self.texts('IDENTIFY_SYSTEM')[2]}"
+        with self._client_errors():
+            send_upstream(self._connection, start, struct.pack("!c16xII", b"h", oldest, epoch))
 
     def drop_slot(self, name: str) -> None:
         """Remove a logical slot if it is there, unless somebody reads it."""

@@ -28,6 +28,7 @@ from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.cache import warm_cache
+from pgstead.clusters.patroni.horizon import catalog_kept
 from pgstead.clusters.patroni.rolling_restart import PAUSED, Node, View
 from pgstead.clusters.pooler.pause import paused, settings_of, wait_left
 from pgstead.clusters.postgres.replay import unhindered
@@ -101,7 +102,7 @@ def hand_over(
                 if GOES_ON not in error.message and not new_leader():
                     raise
 
-    with ExitStack() as meanwhile:
+    with catalog_kept(scope, standbys), ExitStack() as meanwhile:
         if successor:
             meanwhile.enter_context(drained(scope, successor))
             warm_cache(scope, leader, successor)
