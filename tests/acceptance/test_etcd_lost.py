@@ -10,6 +10,7 @@ from shutil import rmtree
 import psycopg
 import pytest
 
+from support import killer
 from support.etcd_age import age_etcd
 from support.ledger import writing
 from support.members import eventually, kill, mains, members
@@ -77,6 +78,21 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
     eventually(lambda: bool(stack_members.etcd.range(acting)))
     assert stack_members.timeline(leader) == timeline
     assert ledger.interruptions <= 1
+
+
+@pytest.mark.exhaustive
+def test_an_up_that_was_killed_before_it_restarted_patroni_is_continued(stack: Stack) -> None:
+    started = members(stack).started()
+    age_etcd(stack)
+    with writing(stack.dsn()) as ledger:
+        lose(stack, *ETCD)
+        words = ("up", str(stack.file), "--yes", "--recreate", f"etcd.{stack.name}")
+        stack.run(*words, code=-signal.SIGKILL, program=killer.before_new_logins)
+        stack.up()
+        stack.becomes_whole()
+        ledger.goes_on()
+    assert stack.plan() == {}
+    assert members(stack).started() == started
 
 
 @pytest.mark.exhaustive

@@ -23,6 +23,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from pgstead import cli
+from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.engine import apply
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
@@ -148,6 +149,12 @@ def run_to_the_end(points: Path) -> tuple[int, list[float]]:
 def once() -> None:
     """Run the command of `sys.argv` up to the first point that begins with `KILLED_AT`."""
     apply._step = Killer(Path(os.devnull), only=os.environ["KILLED_AT"]).step
+    cli.main()
+
+
+def before_new_logins() -> None:
+    """Run the command of `sys.argv` until it would restart Patroni for a new etcd."""
+    patroni_steps.log_in_again = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
     cli.main()
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -52,6 +52,9 @@ standby that cannot serve may do so by itself."""
 ANSWERS = 240.0
 """Seconds for repaired servers to answer again: they may have to recover first, and an emulated
 machine takes minutes for what others do in seconds."""
+
+NEW_ETCD = "new-etcd"
+"""The journal's entry for the etcd clusters that lost their data, until Patroni uses them again."""
 
 RESTART_SENTINEL = "pgstead has a new certificate: restart `pgstead sentinel` wherever it runs"
 
@@ -171,7 +174,7 @@ def _carried_out(
         applied_files.note(
             session.journal.entry(applied_files.ENTRY), session.stack, session.materials
         )
-    if not made.pending and not made.unknown:
+    if not (made.pending or made.unknown or session.journal.entry(NEW_ETCD).exists()):
         refresh(made, session.state.record)
         _settled(session, made)
         return _result(session, made, ())
@@ -273,13 +276,19 @@ def _new_etcd(made: Plan) -> set[str]:
     }
 
 
-def _join_new_etcd(session: Session, made: Plan) -> None:
+@contextmanager
+def _joining_new_etcd(session: Session, made: Plan) -> Iterator[None]:
     """Until a Patroni uses the new etcd, no further plan can read its configuration."""
-    groups, new = session.groups, _new_etcd(made)
+    groups, entry = session.groups, session.journal.entry(NEW_ETCD)
+    if new := sorted({*_new_etcd(made), *(entry.read() or ())}):
+        entry.write(new)
+    yield
     clusters = {name for name, cluster in groups.etcd.items() if cluster.address in new}
     for scope in groups.patroni.values():
         if scope.first.etcd_cluster in clusters and session.platform.has_servers:
             patroni_steps.log_in_again(session.platform, scope)
+    if new:
+        entry.clear()
 
 
 def _settled(session: Session, made: Plan) -> None:
@@ -307,8 +316,8 @@ def _rounds(
             made = planning.make(session, recreate=recreate)
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
-            apply(made, replace(run, leaders=lambda: planning.leaders(session)))
-            _join_new_etcd(session, made)
+            with _joining_new_etcd(session, made):
+                apply(made, replace(run, leaders=lambda: planning.leaders(session)))
             changed.extend(change.address for change in made.pending)
             if not _unseen(session, made):
                 return tuple(changed)
