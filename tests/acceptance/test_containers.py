@@ -372,7 +372,7 @@ def a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(
     ] == [
         f"{leader} is off",
         f"{leader} lost the leader's key",
-    ]
+    ], told
     assert stack.leader() != leader
 
 

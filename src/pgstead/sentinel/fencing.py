@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -69,6 +70,7 @@ class Fencer:
     hold: Hold
     log: Log
     clock: Callable[[], float] = time.monotonic
+    _kept_lock: ExitStack | None = field(default=None, init=False)
     _failed: dict[str, float] = field(default_factory=dict, init=False)
 
     def later(self) -> frozenset[str]:
@@ -76,11 +78,26 @@ class Fencer:
         now = self.clock()
         return frozenset(name for name, at in self._failed.items() if now - at < RETRY_SECONDS)
 
+    def holder(self) -> str:
+        """The command that is changing the stack, in words; empty if there is none."""
+        return "" if self._kept_lock else self.hold.holder()
+
+    def release(self) -> None:
+        """Let commands change the stack again."""
+        lock, self._kept_lock = self._kept_lock, None
+        if lock:
+            lock.close()
+
     def act(self, step: Intervention) -> None:
-        """Do it, unless a command has just begun to change the stack."""
+        """Do it, unless a command has just begun to change the stack.
+
+        Within a fencing the lock is kept for the next step, or until `release`: taking it costs
+        seconds if the lost machine is one of those that keep the state.
+        """
         self.log.decided(_describe(step))
-        with self.hold.taken() as free:
-            if not free:
+        kept, self._kept_lock = self._kept_lock, None
+        with kept or ExitStack() as lock:
+            if not (kept or lock.enter_context(self.hold.taken())):
                 self.log.failed("another command has just begun to change the stack")
                 return
             try:
@@ -89,6 +106,9 @@ class Fencer:
                 if isinstance(step, Start | SwitchHostOn):
                     self._failed[step.machine] = self.clock()
                 self.log.failed(error.message)
+            else:
+                if isinstance(step, Note | PowerOff | SwitchHostOff):
+                    self._kept_lock = lock.pop_all()
 
     def _do(self, step: Intervention) -> str:
         """Do it; returns what was done, in words."""

@@ -1,7 +1,7 @@
 """Keeps commands and sentinels from changing a stack at the same time, by a lock on a file.
 
 A command that changes the stack holds a shared lock while it works. A sentinel takes an exclusive
-one for each step, which lasts seconds. The kernel frees the lock when its holder dies (flock(2)).
+one for a step or a fencing, for seconds. The kernel frees the lock when its holder dies (flock(2)).
 """
 
 from __future__ import annotations
@@ -20,11 +20,15 @@ STEP_SECONDS = 90.0
 """The longest that a command waits for a sentinel's step; starting a machine takes longest."""
 
 
-class Hold(Protocol):
-    """The sentinel's side of the lock."""
+class WatchedLock(Protocol):
+    """The lock, for one who only looks."""
 
     def holder(self) -> str:
         """The command that is changing the stack, in words; empty if there is none."""
+
+
+class Hold(WatchedLock, Protocol):
+    """The sentinel's side of the lock."""
 
     def taken(self) -> AbstractContextManager[bool]:
         """Take the lock while the context lasts; gives whether it was free."""

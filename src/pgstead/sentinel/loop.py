@@ -81,7 +81,7 @@ def watch(
     me = name or name_of_this()
     store = Store(target, me)
     fencer = Fencer(store, platform, hold, log)
-    observer = Observer(target, store, platform, hold, fencer.later, power_seconds)
+    observer = Observer(target, store, platform, fencer, fencer.later, power_seconds)
     bell = Bell()
     log.done(f"the sentinel {me} watches {target.scope}")
     try:
@@ -90,6 +90,7 @@ def watch(
     except Interrupted:
         log.done(f"the sentinel {me} ends")
     finally:
+        fencer.release()
         with suppress(ClientError):
             store.resign()
         store.client.close()
@@ -130,10 +131,12 @@ def _for_ever(
         try:
             for step in decide(look, me):
                 if isinstance(step, KeepWatching):
+                    fencer.release()
                     log.seen(step.reason, *_situation(last, step), wrong=step.closely)
                     sleep(CLOSE_SECONDS if step.closely else CALM_SECONDS)
                 else:
                     fencer.act(step)
         except Unsafe as error:
+            fencer.release()
             log.failed(error.message)
             sleep(DEFECT_SECONDS)

@@ -14,7 +14,7 @@ from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import PatroniClient
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.platforms.base import Power
-from pgstead.sentinel.lock import Hold
+from pgstead.sentinel.lock import WatchedLock
 from pgstead.sentinel.observation import Dcs, Machine, Seen
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target
@@ -49,7 +49,7 @@ class Observer:
     target: Target
     store: Store
     platform: PowerReader
-    hold: Hold
+    hold: WatchedLock
     later: Callable[[], frozenset[str]] = frozenset
     power_seconds: float = POWER_SECONDS
     clock: Callable[[], float] = time.monotonic

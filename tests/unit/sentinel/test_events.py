@@ -8,12 +8,14 @@ import pytest
 
 from pgstead.errors import Interrupted
 from pgstead.sentinel.events import Log, Situation, parse
+from pgstead.sentinel.fencing import Fencer
 from pgstead.sentinel.loop import _for_ever
 from support.sentinel_world import World
 
 
 def test_events_have_the_same_situations_in_logs_of_every_release(tmp_path: Path) -> None:
     world: Any = World()
+    log = Log(tmp_path / "log")
     changes = [{"quorum": False}, {"quorum": True, "paused": True}]
     changes += [{"paused": False, "held": "`pgstead up`"}, {"held": ""}]
 
@@ -23,7 +25,7 @@ def test_events_have_the_same_situations_in_logs_of_every_release(tmp_path: Path
         vars(world).update(changes.pop(0))
 
     with pytest.raises(Interrupted):
-        _for_ever(world, world, "me", Log(tmp_path / "log"), sleep)
+        _for_ever(world, Fencer(world, world, world, log), "me", log, sleep)
     lines = (tmp_path / "log").read_text().splitlines()
     events = parse(lines)
     assert [event.situation for event in events] == [*Situation, Situation.LEADS]

@@ -12,6 +12,7 @@ from pgstead.errors import PlatformError
 from pgstead.platforms.base import Power
 from pgstead.sentinel.events import Event, Kind, Log, parse
 from pgstead.sentinel.fencing import RETRY_SECONDS, Fencer
+from pgstead.sentinel.lock import FileHold
 from pgstead.sentinel.steps import Forget, Intervention, Note, PowerOff, Start, TakeKey
 
 KEY = LeaderKey("a", 7, 12)
@@ -120,6 +121,24 @@ def test_nothing_is_done_once_a_command_has_begun(log: Log) -> None:
     said = act(fakes, log, TakeKey("m", KEY))[-1]
     assert said == (Kind.FAILED, "another command has just begun to change the stack")
     assert fakes.asked == []
+
+
+@pytest.mark.parametrize("stubborn", [False, True])
+def test_the_lock_is_taken_once_for_a_fencing_and_kept_after_no_failure(
+    log: Log, tmp_path: Path, *, stubborn: bool
+) -> None:
+    fakes, hold = Fakes(on=True, stubborn=stubborn), FileHold(tmp_path / "lock")
+    fencer = Fencer(fakes, fakes, hold, log)
+    fencer.act(Note("m", "boot"))
+    assert (hold.holder(), fencer.holder()) == ("another command", "")
+    fencer.act(PowerOff("m", "boot"))
+    assert bool(hold.holder()) is not stubborn
+    fencer.act(TakeKey("m", KEY))
+    assert (told(log)[-1][0] is Kind.FAILED) is stubborn
+    assert hold.holder() == ""
+    fencer.act(Note("m", "boot"))
+    fencer.release()
+    assert hold.holder() == ""
 
 
 def test_a_machine_that_cannot_be_started_is_tried_again_later(log: Log) -> None:
