@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from pgstead import agent
+from pgstead import agent, deadline
 from pgstead.engine.resource import Recorded
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state import export, keepers, sharing
@@ -173,6 +173,28 @@ def test_no_write_is_lost_whichever_keeper_is_down(site: Site, seed: int) -> Non
         written.add(str(number))
     site.down = {chance.choice(site.names)}
     assert site.seen_by("new") == written
+
+
+def test_a_newcomers_status_does_not_spend_its_deadline_on_keepers_that_hang(
+    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    released, send = threading.Event(), Site._send
+
+    def hanging(self: Site, name: str, words: Sequence[str], text: str) -> str:
+        if name == "db3":
+            return send(self, name, words, text)
+        released.wait()
+        raise Unreachable(f"{name} is down")
+
+    monkeypatch.setattr(Site, "_send", hanging)
+    monkeypatch.setattr(keepers, "GRACE_SECONDS", 0)
+    try:
+        with deadline.within(60):
+            assert site.seen_by("new") == {"a"}
+            assert deadline.left() > 1
+    finally:
+        released.set()
+    assert "may be out of date" in caplog.text
 
 
 def test_without_a_quorum_only_emergencies_go_on_and_never_outrank_a_quorum(

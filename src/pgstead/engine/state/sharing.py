@@ -19,7 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
 
-from pgstead.deadline import within
+from pgstead.deadline import is_set, within
 from pgstead.engine.secrets.materials import RECOVERY
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state import keepers as keeping
@@ -161,10 +161,13 @@ class Sharing:
         return copy is not None and self._is_later(copy.version)
 
     def _read_keepers(self, *, locking: bool = False) -> None:
-        def enough(answers: Answers) -> bool:
-            return keeping.newest_copy(answers) is not None and keeping.covers_latest_write(answers)
-
         can_fall_back = self._version is not None and not locking
+        takes_any = is_set() and not (can_fall_back or locking)  # the servers need their time, too
+
+        def enough(answers: Answers) -> bool:
+            has_copy = keeping.newest_copy(answers) is not None
+            return has_copy and (takes_any or keeping.covers_latest_write(answers))
+
         seconds = LOOK_SECONDS if can_fall_back else keeping.STORE_SECONDS
         with within(share=LOOK_SHARE if can_fall_back else 1.0):
             self._answers = keeping.ask_all(self._ways, ("read",), enough=enough, seconds=seconds)
