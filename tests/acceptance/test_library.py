@@ -58,7 +58,10 @@ def test_a_cluster_is_inspected_operated_and_upgraded(own_folder: Path) -> None:
 
 def it_is_inspected(stack: pgstead.Stack) -> None:
     assert any(table.name.endswith("kept") for table in stack.tables(database="app").tables)
-    execute(stack.dsn(admin=True, database="postgres"), "CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
+    execute(
+        stack.dsn(admin=True, database="postgres"),
+        "CREATE EXTENSION IF NOT EXISTS pg_stat_statements",
+    )
     execute(stack.dsn(), COUNT)
     costly = stack.queries(limit=500, database="app")
     assert COUNT in [row.statement for row in costly.statements], costly
@@ -115,7 +118,7 @@ def it_is_upgraded_back_and_forth(stack: pgstead.Stack, made: Stack) -> None:
     assert stack.plan().changes == ()
 
 
-def test_an_import_is_dropped_taken_back_and_finished(own_folder: Path) -> None:
+def test_an_import_is_rolled_back_before_and_after_its_cut_over(own_folder: Path) -> None:
     with empty_sides(own_folder) as sides, opened(sides.stack) as stack:
         sides.create(f"SET ROLE shopkeeper; {ROWS}; ALTER TABLE kept ADD PRIMARY KEY (id)")
         source = sides.source.uri()
@@ -131,7 +134,6 @@ def test_an_import_is_dropped_taken_back_and_finished(own_folder: Path) -> None:
         sql(sides.here(), "INSERT INTO kept VALUES (0)")
         stack.roll_back_import(source)
         assert sql(sides.source.application, COUNT) == 1001
-        stack.finish_import(source)
         assert sql(source, LEFT_IN_SOURCE) == []
 
 
