@@ -126,10 +126,10 @@ def three_hosts(program: Path = PGSTEAD) -> Iterator[Path]:
         yield file
 
 
-def outages(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
+def outages(cluster: Cluster, fault: str, rounds: int, page: str = "failover") -> list[Measure]:
     """A drill of one fault; its document and its page are kept in build/."""
     cluster.healthy()
-    report = ROOT / "build" / f"failover-{fault}.html"
+    report = ROOT / "build" / f"{page}-{fault}.html"
     report.parent.mkdir(exist_ok=True)
     options = ["--rounds", str(rounds), "--report", str(report), "--format", "json", "--yes"]
     argv = [str(cluster.program), "drill", str(cluster.file), "--fault", fault, *options]
@@ -171,6 +171,21 @@ def compared(earlier: Cluster, fault: str, rounds: int) -> list[Measure]:
         *after,
         Measure(f"{fault}: the median is slower by", (slower,), "s", SLOWER),
     ]
+
+
+def by_patroni_alone(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
+    """The outages while the agents leave every failover to Patroni's lease."""
+    text = cluster.file.read_text()
+    document = yaml.safe_load(text)
+    document["cluster"].setdefault("postgres", {})["agent"] = {"failover": False}
+    cluster.file.write_text(yaml.safe_dump(document))
+    try:
+        cluster.says("up", "--yes")
+        measures = outages(cluster, fault, rounds, page="patroni-alone")
+    finally:
+        cluster.file.write_text(text)
+        cluster.says("up", "--yes")
+    return [Measure(f"without agents, {each.what}", each.values, each.unit) for each in measures]
 
 
 def under_load(cluster: Cluster, minutes: float) -> list[Measure]:
@@ -245,6 +260,7 @@ class Wanted:
     load: float = 1
     stalls: int = 5
     idle: int = 30
+    without_agents: int = 0
     stack: Path | None = None
     before: Path | None = None
 
@@ -258,6 +274,8 @@ def parts(cluster: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
         yield stalls(cluster, wanted.stalls)
     for fault in wanted.faults[bool(wanted.before) :] if wanted.rounds else ():
         yield outages(cluster, fault, wanted.rounds)
+    if wanted.without_agents:
+        yield by_patroni_alone(cluster, wanted.faults[0], wanted.without_agents)
     if wanted.load:
         yield under_load(cluster, wanted.load)
 
@@ -287,12 +305,14 @@ def main() -> None:
     parser.add_argument("--load", type=float, default=0, metavar="MINUTES", help="of full load")
     parser.add_argument("--stalls", type=int, default=0, help=f"how many, of {STALL} s each")
     parser.add_argument("--idle", type=int, default=0, metavar="SECONDS", help="to watch agents")
+    parser.add_argument("--without-agents", type=int, default=0, help="rounds of the first fault")
     parser.add_argument("--stack", type=Path, help="a stack that is up on hosts made for tests")
     parser.add_argument(
         "--before", type=Path, metavar="PGSTEAD", help="an earlier one, to compare the first fault"
     )
     given = parser.parse_args()
-    amounts = {name: getattr(given, name) for name in ("rounds", "load", "stalls", "idle")}
+    names = ("rounds", "load", "stalls", "idle", "without_agents")
+    amounts = {name: getattr(given, name) for name in names}
     chosen = amounts if any(amounts.values()) else {}
     faults = given.fault or FAULTS
     keep(measure(Wanted(faults=faults, stack=given.stack, before=given.before, **chosen)))
