@@ -88,6 +88,10 @@ def test_an_up_that_was_killed_before_it_restarted_patroni_is_continued(stack: S
         lose(stack, *ETCD)
         words = ("up", str(stack.file), "--yes", "--recreate", f"etcd.{stack.name}")
         stack.run(*words, code=-signal.SIGKILL, program=killer.before_new_logins)
+        restarts = stack.plan()[f"patroni.{stack.name}"]
+        assert restarts["action"] == "update"
+        assert "restart each Patroni" in restarts["reasons"][-1]
+        assert "--yes" in stack.run("up", str(stack.file), code=2).stderr
         stack.up()
         stack.becomes_whole()
         ledger.goes_on()

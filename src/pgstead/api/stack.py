@@ -75,7 +75,6 @@ from pgstead.operations.imports.run import Imported
 from pgstead.operations.results import Destroyed, SwitchedOver, Up
 from pgstead.operations.session import Session, open_session, running_session
 from pgstead.operations.sites import promote
-from pgstead.operations.sites.other_site import with_other_site
 from pgstead.operations.sites.promote import Promoted
 from pgstead.operations.state import transfer
 from pgstead.operations.status import status_once_whole
@@ -124,7 +123,7 @@ class Stack:
     def plan(self, *, recreate: Sequence[str] = ()) -> Plan:
         """What `up` would change, and why. Changes nothing."""
         with open_session(self.file) as session:
-            made = with_other_site(session, plan.make(session, recreate=recreate))
+            made = plan_report.as_shown(session, plan.make(session, recreate=recreate))
             warnings, saved = session.warnings, plan.saved(session, made, recreate=recreate)
             return plan_of(plan_report.report(session, made), warnings, saved)
 

@@ -35,12 +35,11 @@ def plan(
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.operations.plan import make, save  # noqa: PLC0415
-    from pgstead.operations.plan_report import report  # noqa: PLC0415
+    from pgstead.operations.plan_report import as_shown, report  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
-    from pgstead.operations.sites.other_site import with_other_site  # noqa: PLC0415
 
     with open_session(file) as session:
-        made = with_other_site(session, make(session, recreate=recreate or ()))
+        made = as_shown(session, make(session, recreate=recreate or ()))
         warn(session.warnings)
         if plan_file:
             save(session, made, plan_file, recreate=recreate or ())

@@ -8,10 +8,12 @@ from dataclasses import dataclass
 from pgstead.clusters.losses import Loss
 from pgstead.engine.plan import Plan
 from pgstead.modules.tuning.servers import Tuned
+from pgstead.operations import etcd_recreation
 from pgstead.operations.agents import obstacles
 from pgstead.operations.plan import footprint, host_losses, requests
 from pgstead.operations.results import Footprint
 from pgstead.operations.session import Session
+from pgstead.operations.sites.other_site import with_other_site
 from pgstead.operations.status import older_versions
 from pgstead.operations.tuning import offers, tunings
 
@@ -28,6 +30,11 @@ class PlanReport:
     older_versions: Sequence[str]
     fast_failover_obstacles: Sequence[str]
     tuning_offers: Sequence[str]
+
+
+def as_shown(session: Session, plan: Plan) -> Plan:
+    """The plan with the changes that `up` makes beside those of the stack's own resources."""
+    return with_other_site(session, etcd_recreation.with_restarts(session, plan))
 
 
 def report(session: Session, plan: Plan) -> PlanReport:

@@ -3,26 +3,24 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable, Collection, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
-from pgstead.clusters.etcd.users import AUTHENTICATION
 from pgstead.clusters.groups import api
-from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.pooler.provider import await_logins
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
 from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
-from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
+from pgstead.engine.plan import ETCD, MACHINE, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
-from pgstead.operations import agents
+from pgstead.operations import agents, etcd_recreation
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.backups.restore_outcome import review
@@ -32,6 +30,7 @@ from pgstead.operations.doctor import require
 from pgstead.operations.expired_certificates import replace_expired
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
+from pgstead.operations.plan_report import as_shown
 from pgstead.operations.results import Footprint, Up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites import other_site, source
@@ -52,9 +51,6 @@ standby that cannot serve may do so by itself."""
 ANSWERS = 240.0
 """Seconds for repaired servers to answer again: they may have to recover first, and an emulated
 machine takes minutes for what others do in seconds."""
-
-NEW_ETCD = "new-etcd"
-"""The journal's entry for the etcd clusters that lost their data, until Patroni uses them again."""
 
 RESTART_SENTINEL = "pgstead has a new certificate: restart `pgstead sentinel` wherever it runs"
 
@@ -82,7 +78,7 @@ def up(
     file, recreate = (saved.file, saved.recreate) if saved else (file, recreate)
     with open_session(file, command="up", check=require) as session:
         made = planning.make(session, recreate=recreate)
-        shown = other_site.with_other_site(session, made)
+        shown = as_shown(session, made)
         asking.warn(session.warnings)
         if made.refused:
             raise refusal(made)
@@ -174,7 +170,8 @@ def _carried_out(
         applied_files.note(
             session.journal.entry(applied_files.ENTRY), session.stack, session.materials
         )
-    if not (made.pending or made.unknown or session.journal.entry(NEW_ETCD).exists()):
+    new_etcd = etcd_recreation.new_clusters(session, made)
+    if not (made.pending or made.unknown or new_etcd):
         refresh(made, session.state.record)
         _settled(session, made)
         return _result(session, made, ())
@@ -192,7 +189,9 @@ def _carried_out(
             asking.warn(tuple(session.drain_warnings))
             session.drain_warnings.clear()
         _settled(session, made)
-        if _repairs(made) and session.platform.has_servers:
+        # No step of the plan checks the health of what was started again.
+        is_repair = new_etcd or any(change.phase is Phase.REPAIR for change in made.pending)
+        if is_repair and session.platform.has_servers:
             await_serving(session, _in_sight(session, made))
         await_logins(session.live_groups, session.materials.server_passwords)
         ready = time.monotonic() - began
@@ -257,40 +256,6 @@ def _in_sight(session: Session, made: Plan) -> list[str]:
     return [one.name for one in session.machines if f"{MACHINE}.{one.name}" not in away]
 
 
-def _repairs(made: Plan) -> bool:
-    """Whether something is repaired whose health no later step of the plan checks.
-
-    That is true for whatever is started again, and for the Patroni of an etcd that lost its data.
-    """
-    return bool(_new_etcd(made)) or any(change.phase is Phase.REPAIR for change in made.pending)
-
-
-def _new_etcd(made: Plan) -> set[str]:
-    """The etcd clusters that lost their data: recreated, or found without their authentication."""
-    return {
-        change.address
-        for change in made.pending
-        if change.kind == ETCD and change.recorded
-        if change.action is Action.CREATE
-        or any(each.drift and each.key == AUTHENTICATION for each in change.differences)
-    }
-
-
-@contextmanager
-def _joining_new_etcd(session: Session, made: Plan) -> Iterator[None]:
-    """Until a Patroni uses the new etcd, no further plan can read its configuration."""
-    groups, entry = session.groups, session.journal.entry(NEW_ETCD)
-    if new := sorted({*_new_etcd(made), *(entry.read() or ())}):
-        entry.write(new)
-    yield
-    clusters = {name for name, cluster in groups.etcd.items() if cluster.address in new}
-    for scope in groups.patroni.values():
-        if scope.first.etcd_cluster in clusters and session.platform.has_servers:
-            patroni_steps.log_in_again(session.platform, scope)
-    if new:
-        entry.clear()
-
-
 def _settled(session: Session, made: Plan) -> None:
     """Record which passwords and authorities are in use now, and delete unused ones."""
     session.materials.mark_applied(passwords(session.machines))
@@ -316,7 +281,7 @@ def _rounds(
             made = planning.make(session, recreate=recreate)
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
-            with _joining_new_etcd(session, made):
+            with etcd_recreation.restarts_afterwards(session, made):
                 apply(made, replace(run, leaders=lambda: planning.leaders(session)))
             changed.extend(change.address for change in made.pending)
             if not _unseen(session, made):
