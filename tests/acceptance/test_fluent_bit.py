@@ -25,7 +25,7 @@ from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.logs.fluentbit import BUFFER, DEFAULTS, EtcdFluentBit, fluentbit_software
 from pgstead.modules.logs.fluentbit_dynamic import CURRENT, PROGRAM, DynamicConfiguration
-from pgstead.platforms.cloud_init import conventional, conventional_text
+from pgstead.platforms.cloud_init.places import conventional, conventional_text
 from pgstead.platforms.guests.attributes import inside, machine_resource
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.guests.steps import SoftwareUpdate

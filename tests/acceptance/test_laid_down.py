@@ -15,7 +15,7 @@ from pgstead.certificates import make_authority
 from pgstead.machine import Machine
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.platforms.cloud_init import conventional, conventional_text
+from pgstead.platforms.cloud_init.places import conventional, conventional_text
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.reach.guest import GuestReach

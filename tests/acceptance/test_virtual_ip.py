@@ -29,7 +29,7 @@ from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.postgres_load_balancer.virtual_ip import LIFETIME, VERDICT
 from pgstead.pem_files import pem_file
-from pgstead.platforms.cloud_init import conventional, conventional_text
+from pgstead.platforms.cloud_init.places import conventional, conventional_text
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.reach.guest import GuestReach

@@ -15,7 +15,7 @@ pytest.importorskip("pycdlib")
 
 import libvirt
 
-from pgstead.platforms.cloud_init import DONE
+from pgstead.platforms.cloud_init.script import DONE
 from support.libvirt import Libvirtd, why_not
 from support.macos import answer, on_macos
 from support.stack import stack_in

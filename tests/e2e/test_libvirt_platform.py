@@ -20,7 +20,7 @@ pytest.importorskip("pycdlib")
 from pgstead.engine.resource import Data, Present, Recorded, Unknown
 from pgstead.errors import NotReady, PlatformError, Refused
 from pgstead.machine import Command, Disk, File, Package, Size
-from pgstead.platforms.cloud_init import DONE
+from pgstead.platforms.cloud_init.script import DONE
 from pgstead.platforms.libvirt import LibvirtPlatform, domains, volumes
 from pgstead.platforms.libvirt.connection import why_no_kvm
 from pgstead.spec.libvirt import LibvirtPlatform as Settings

@@ -22,7 +22,7 @@ import psutil
 
 from pgstead import agent
 from pgstead.machine import Machine, Service
-from pgstead.platforms.cloud_init import conventional
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.cloud_init.script import SCRIPT, first_boot_script
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import Text

@@ -22,7 +22,7 @@ from pgstead.agent.on_call.status import backups_section, balancer_section, memb
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
-from pgstead.platforms.cloud_init import Access, whole_user_data
+from pgstead.platforms.cloud_init.first_boot import Access, whole_user_data
 from pgstead.platforms.hosts.deployment import MachineReach
 from pgstead.platforms.hosts.places import Places
 from pgstead.platforms.openstack import resources, user_data

@@ -14,11 +14,10 @@ import yaml
 
 from pgstead.errors import PlatformError
 from pgstead.machine import Admin, Nic, Service
-from pgstead.platforms.cloud_init import Access, FirstBoot, conventional, first_boot, unit
-from pgstead.platforms.cloud_init.first_boot import network_config
-from pgstead.platforms.cloud_init.places import POSTGRESQL
+from pgstead.platforms.cloud_init.first_boot import Access, FirstBoot, first_boot, network_config
+from pgstead.platforms.cloud_init.places import POSTGRESQL, conventional
 from pgstead.platforms.cloud_init.script import SCRIPT
-from pgstead.platforms.cloud_init.units import word
+from pgstead.platforms.cloud_init.units import unit, word
 from support.machines import CONFIGURATION, DATA, SECRET, machine
 
 ACCESS = Access(("ssh-ed25519 BBBB pgstead",), ("PRIVATE\nKEY\n", "ssh-ed25519 CCCC"), ("agent",))

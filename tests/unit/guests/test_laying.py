@@ -8,7 +8,9 @@ import pytest
 
 from pgstead.errors import PlatformError
 from pgstead.machine import File
-from pgstead.platforms.cloud_init import NO_CLUSTER, SCRIPT, conventional
+from pgstead.platforms.cloud_init.first_boot import NO_CLUSTER
+from pgstead.platforms.cloud_init.places import conventional
+from pgstead.platforms.cloud_init.script import SCRIPT
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import RESULT, RunningMachine
 from pgstead.reach.base import Finished

@@ -18,7 +18,7 @@ from pgstead import agent
 from pgstead.agent.packages.lock_holder import holder
 from pgstead.engine.resource import Resource, Unknown
 from pgstead.machine import Service
-from pgstead.platforms.cloud_init import conventional
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.cloud_init.restarts import NEEDRESTART, POLICY, restart_guards
 from pgstead.platforms.guests import attributes, inside
 from pgstead.reach.base import Finished, Reach

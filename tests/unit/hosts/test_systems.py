@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from pgstead import agent
-from pgstead.platforms.cloud_init import FAILED
-from pgstead.platforms.cloud_init.script import release_check
+from pgstead.platforms.cloud_init.script import FAILED, release_check
 from pgstead.platforms.hosts.systems import mixed_architectures
 from pgstead.platforms.releases import System, red_hat, too_old, without_apt
 

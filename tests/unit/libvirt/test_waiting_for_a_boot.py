@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from pgstead.errors import NotReady
-from pgstead.platforms.cloud_init import DONE
+from pgstead.platforms.cloud_init.script import DONE
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.console import Console
 from pgstead.platforms.libvirt.running_domain import RunningDomain

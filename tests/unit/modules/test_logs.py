@@ -13,7 +13,7 @@ from pgstead.machine import File, Machine, OnChange, path, replace_tokens
 from pgstead.modules.logs.fluentbit import plain
 from pgstead.modules.logs.fluentd import quoted
 from pgstead.platforms import software
-from pgstead.platforms.cloud_init import unit
+from pgstead.platforms.cloud_init.units import unit
 from support.log_syntax import Malformed, Section, fluentbit, fluentd
 
 Tree = dict[str, Any]

@@ -24,7 +24,8 @@ from pgstead.machine import Machine, of_version, path, unmarked
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.registry import MODELS
-from pgstead.platforms.cloud_init import Access, conventional, whole_user_data
+from pgstead.platforms.cloud_init.first_boot import Access, whole_user_data
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.hosts.places import Places
 from pgstead.platforms.local.resources import with_real_paths
 from pgstead.platforms.software import attributes

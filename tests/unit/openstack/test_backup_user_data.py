@@ -21,8 +21,9 @@ from pgstead.modules.backups.pgbackrest import OWN_VERBS, SOURCE
 from pgstead.modules.build import Blueprint
 from pgstead.modules.patroni_server.machine import HOOKS
 from pgstead.operations.session import open_session
-from pgstead.platforms.cloud_init import FAILED, Access, conventional
-from pgstead.platforms.cloud_init.script import SCRIPT
+from pgstead.platforms.cloud_init.first_boot import Access
+from pgstead.platforms.cloud_init.places import conventional
+from pgstead.platforms.cloud_init.script import FAILED, SCRIPT
 from pgstead.platforms.openstack import user_data
 from pgstead.spec.stack import MemoryPlatform
 from pgstead.timings.fast_failover import obstacle

@@ -14,7 +14,7 @@ from openstack.compute.v2._proxy import Proxy as Compute
 from openstack.exceptions import HttpException
 
 from pgstead.errors import NotReady, PlatformError
-from pgstead.platforms.cloud_init import DONE, FAILED
+from pgstead.platforms.cloud_init.script import DONE, FAILED
 from pgstead.platforms.openstack import steps
 from pgstead.platforms.openstack.steps import SettingUp
 from support.openstack.fake import FakeCloud, digest, plain, platform, proxy

@@ -16,7 +16,8 @@ pytest.importorskip("openstack")
 
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine
-from pgstead.platforms.cloud_init import Access, conventional
+from pgstead.platforms.cloud_init.first_boot import Access
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.openstack import user_data
 from pgstead.platforms.openstack.user_data import UserData
 from support.openstack.fake import FakeCloud, digest, plain, platform

@@ -17,7 +17,7 @@ from pgstead.modules.tuning import servers
 from pgstead.operations import plan, tuning
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
-from pgstead.platforms.cloud_init import unit
+from pgstead.platforms.cloud_init.units import unit
 from pgstead.platforms.hosts.capacity import _read
 from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING

@@ -18,7 +18,8 @@ from pgstead.machine import Machine
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.registry import KINDS
-from pgstead.platforms.cloud_init import Access, conventional, whole_user_data
+from pgstead.platforms.cloud_init.first_boot import Access, whole_user_data
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.cloud_init.script import first_boot_script
 from pgstead.platforms.libvirt.domain_xml import Domain, DomainDisk, Wire
 from pgstead.platforms.libvirt.drivers.qemu import Qemu

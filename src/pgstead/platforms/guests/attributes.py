@@ -12,8 +12,8 @@ from pgstead.machine import Disk, Machine, OnChange
 from pgstead.membership import StandaloneServer
 from pgstead.platforms import software
 from pgstead.platforms.base import Digest
-from pgstead.platforms.cloud_init import unit
 from pgstead.platforms.cloud_init.restarts import NEEDRESTART, POLICY
+from pgstead.platforms.cloud_init.units import unit
 
 KIND = "machine"
 ON, OFF = "on", "off"

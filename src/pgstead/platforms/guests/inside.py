@@ -14,7 +14,7 @@ from pgstead.engine.plan import CANNOT_RUN
 from pgstead.engine.resource import Present, Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import File, Machine
-from pgstead.platforms.cloud_init import unit_name, unit_path
+from pgstead.platforms.cloud_init.units import unit_name, unit_path
 from pgstead.platforms.guests.trials import Trials, of_machine
 from pgstead.platforms.software import (
     PRESENT,

@@ -13,7 +13,8 @@ from pgstead.engine.plan import PACKAGE, SETUP
 from pgstead.errors import PlatformError
 from pgstead.machine import Command, File, Package
 from pgstead.platforms import releases
-from pgstead.platforms.cloud_init import NO_CLUSTER, ON_A_GUEST, SetupFiles, after_boot, apt_version
+from pgstead.platforms.cloud_init.first_boot import NO_CLUSTER, after_boot, apt_version
+from pgstead.platforms.cloud_init.script import ON_A_GUEST, SetupFiles
 from pgstead.platforms.guests import inside
 from pgstead.platforms.guests.packages import await_apt, errors_of
 from pgstead.platforms.guests.running_machine import RunningMachine

@@ -10,8 +10,8 @@ from itertools import chain
 from pgstead import agent
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import File, Machine, Service
-from pgstead.platforms.cloud_init import unit_name, unit_path
 from pgstead.platforms.cloud_init.script import owners
+from pgstead.platforms.cloud_init.units import unit_name, unit_path
 from pgstead.platforms.guests.attributes import OS_DISK, unit_text
 from pgstead.platforms.guests.inside import GIB
 from pgstead.reach.base import Finished, Reach, named

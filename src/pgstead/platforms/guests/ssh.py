@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pgstead.errors import CommandFailed, PlatformError
-from pgstead.platforms.cloud_init import conventional_text
+from pgstead.platforms.cloud_init.places import conventional_text
 from pgstead.platforms.guests.keys import Keys
 from pgstead.reach.base import Reach
 from pgstead.render import render

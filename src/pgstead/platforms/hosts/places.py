@@ -13,7 +13,8 @@ from typing import Any
 
 from pgstead.agent.on_call.cards import is_on_call
 from pgstead.machine import Machine, unit_prefix
-from pgstead.platforms.cloud_init import SetupFiles, conventional_text, located
+from pgstead.platforms.cloud_init.places import conventional_text, located
+from pgstead.platforms.cloud_init.script import SetupFiles
 from pgstead.platforms.cloud_init.units import UNITS
 from pgstead.spec.hosts import FOLDER
 

@@ -13,7 +13,7 @@ from types import MappingProxyType
 from pgstead.engine.resource import Resource
 from pgstead.errors import Unreachable
 from pgstead.machine import Disk, Machine, Nic
-from pgstead.platforms.cloud_init import Access, FirstBoot, first_boot
+from pgstead.platforms.cloud_init.first_boot import Access, FirstBoot, first_boot
 from pgstead.platforms.guests.attributes import ADMIN, IMAGE, INTERFACES, SOFTWARE
 from pgstead.platforms.guests.redaction import hidden
 from pgstead.platforms.libvirt.connection import Host

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from pgstead.platforms.cloud_init import conventional_text
+from pgstead.platforms.cloud_init.places import conventional_text
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.ssh import ssh_ways
 from pgstead.platforms.libvirt.connection import is_local

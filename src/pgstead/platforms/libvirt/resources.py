@@ -12,7 +12,7 @@ from pgstead.engine.resource import Attribute, Recorded, Resource
 from pgstead.machine import Capacity, Disk, Machine, Nic, OnChange
 from pgstead.platforms import software
 from pgstead.platforms.base import Digest
-from pgstead.platforms.cloud_init import conventional
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.deployment import Deployment

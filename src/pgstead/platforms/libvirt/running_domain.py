@@ -7,7 +7,7 @@ from typing import Any
 
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
-from pgstead.platforms.cloud_init import DONE, FAILED
+from pgstead.platforms.cloud_init.script import DONE, FAILED
 from pgstead.platforms.guests.running_machine import POLL, RunningMachine
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.console import Console, failing_module_lines

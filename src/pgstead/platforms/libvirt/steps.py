@@ -17,7 +17,7 @@ import libvirt
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import NotReady, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
-from pgstead.platforms.cloud_init import FirstBoot
+from pgstead.platforms.cloud_init.first_boot import FirstBoot
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.steps import (
     SoftwareUpdate,

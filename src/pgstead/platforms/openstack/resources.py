@@ -11,7 +11,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import Capacity, Cloud, Disk, Machine, Nic, OnChange
 from pgstead.platforms import releases
 from pgstead.platforms.base import Digest
-from pgstead.platforms.cloud_init import conventional
+from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.openstack import addresses, groups
 from pgstead.platforms.openstack.deployment import Deployment, given_port

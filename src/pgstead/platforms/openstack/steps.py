@@ -14,7 +14,7 @@ from typing import Any
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
-from pgstead.platforms.cloud_init import DONE, FAILED
+from pgstead.platforms.cloud_init.script import DONE, FAILED
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.attributes import ADMIN, IMAGE, INTERFACES, SOFTWARE
 from pgstead.platforms.guests.installation import lay_down

@@ -19,8 +19,7 @@ from pgstead.agent.common.units import format_size
 from pgstead.agent.on_call.cards import is_on_call
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
-from pgstead.platforms.cloud_init import (
-    FAILED,
+from pgstead.platforms.cloud_init.first_boot import (
     Access,
     Archive,
     access_user_data,
@@ -28,6 +27,7 @@ from pgstead.platforms.cloud_init import (
     archive_of,
     whole_user_data,
 )
+from pgstead.platforms.cloud_init.script import FAILED
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.names import FILES
 
