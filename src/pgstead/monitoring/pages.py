@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 _SAMPLE = re.compile(
@@ -21,29 +21,6 @@ class _Family:
 
     about: list[str] = field(default_factory=list)
     samples: list[str] = field(default_factory=list)
-
-
-@dataclass(frozen=True, slots=True)
-class Sample:
-    """A number with its name and labels."""
-
-    name: str
-    labels: Mapping[str, str]
-    value: float
-
-
-def samples(page: str) -> Iterator[Sample]:
-    for line in page.split("\n"):
-        if not line.startswith("#") and (found := _SAMPLE.fullmatch(line)):
-            labels = {name: _plain(value) for name, value in _LABEL.findall(found["labels"] or "")}
-            yield Sample(found["name"], labels, float(found["value"]))
-
-
-_ESCAPED = re.compile(r"\\(.)")
-
-
-def _plain(value: str) -> str:
-    return _ESCAPED.sub(lambda found: {"n": "\n"}.get(found[1], found[1]), value)
 
 
 def escaped(value: str) -> str:

@@ -25,13 +25,13 @@ from pgstead.agent.alerts import problems
 from pgstead.agent.alerts.finding import about
 from pgstead.alerts import limits
 from pgstead.membership import SITE_SLOT
-from pgstead.monitoring.pages import samples
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import prometheus
 from support.awkward_settings import awkward_settings
 from support.members import members
 from support.s3 import free_ports
+from support.samples import samples
 from support.stack import Stack
 from support.stack_edits import edit, require
 from support.strict_clients import unnoticed

@@ -10,7 +10,7 @@ import pytest
 
 from pgstead.agent.metrics import exporter
 from pgstead.certificates import make_authority, read
-from pgstead.monitoring.pages import samples
+from support.samples import samples
 
 PSQL = """#!/bin/sh
 cat > "$0.asked"

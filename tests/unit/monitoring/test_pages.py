@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pgstead.monitoring.pages import merged, samples
+from pgstead.monitoring.pages import merged
+from support.samples import samples
 
 ONE = """\
 # HELP up_seconds How long it runs.
