@@ -10,9 +10,10 @@ from typing import Any
 import libvirt
 
 from pgstead.agent.common.urls import parse_url
+from pgstead.agent.common.wait import ask_all
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.platforms.libvirt.domain_xml import parsed
-from pgstead.platforms.libvirt.errors import explained, quiet, translated
+from pgstead.platforms.libvirt.errors import RUNS, explained, quiet, translated
 from pgstead.spec.libvirt import driver
 
 OPEN_SECONDS = 40.0
@@ -153,24 +154,14 @@ def opened(host: Host) -> Any:
 
     In a thread of its own: an ssh to a dead host would take minutes to give up.
     """
-    answer: list[Any] = []
-    problem: list[libvirt.libvirtError] = []
-
-    def work() -> None:
-        try:
-            answer.append(libvirt.open(host.uri))
-        except libvirt.libvirtError as error:
-            problem.append(error)
-
-    thread = threading.Thread(target=work, name=f"open {host.name}", daemon=True)
-    thread.start()
-    thread.join(OPEN_SECONDS)
-    if answer:
-        return answer[0]
-    if problem:
-        told = translated(problem[0], f"cannot connect to {host.uri}", host.name)
-        hint = told.hint or "see that libvirtd runs there and that `virsh -c URI uri` answers"
-        raise HostDown(told.message, hint=hint)
+    (answer,) = ask_all(libvirt.open, [host.uri], OPEN_SECONDS)
+    if not isinstance(answer, Exception):
+        return answer
+    if isinstance(answer, libvirt.libvirtError):
+        told = translated(answer, f"cannot connect to {host.uri}", host.name)
+        raise HostDown(told.message, hint=told.hint or RUNS)
+    if not isinstance(answer, TimeoutError):
+        raise answer
     raise HostDown(
         f"cannot connect to {host.uri} on {host.name}: no answer within {OPEN_SECONDS:g} s",
         hint="see that the host is up and that `virsh -c URI uri` answers",
