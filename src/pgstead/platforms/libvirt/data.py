@@ -8,7 +8,7 @@ After the mark is deleted, the data is found again.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
@@ -82,21 +82,20 @@ def holds(deployment: Deployment, place: Mapping[str, Any]) -> bool:
         return int(found.handle.info()[2]) >= WRITTEN
 
 
-def left(deployment: Deployment) -> dict[str, Place]:
-    """Data volumes of the stack that belong to no recorded machine, by a name for the user.
+def left(deployment: Deployment) -> Iterator[str]:
+    """Data volumes of the stack that belong to no recorded machine, as [HOST:]POOL/VOLUME.
 
     Hosts that are down are left out.
     """
     recorded = [one.place for one in deployment.recorded().values() if "host" in one.place]
-    found: dict[str, Place] = {}
     for host in deployment.hosts:
+        prefix = f"{host.name}:" if len(deployment.hosts.names) > 1 else ""
         with suppress(HostDown):
             here = [place for place in recorded if place["host"] == host.name]
             used = {own(host, place, DATA) for place in here}
             for where in _of_stack(deployment, host):
                 if where not in used and not where[1].endswith(MARK):
-                    found[_words(deployment, host, where)] = where
-    return found
+                    yield prefix + "/".join(where)
 
 
 def remove_all(deployment: Deployment, host: Host) -> None:
@@ -111,8 +110,3 @@ def _of_stack(deployment: Deployment, host: Host) -> list[Place]:
         rf".+{re.escape(deployment.naming.data_suffix)}(\.\d+)?({re.escape(MARK)})?"
     )
     return [(pool, name) for pool, name in volumes.listed(host) if wanted.fullmatch(name)]
-
-
-def _words(deployment: Deployment, host: Host, where: Place) -> str:
-    several = len(deployment.hosts.names) > 1
-    return f"{host.name}:{'/'.join(where)}" if several else "/".join(where)

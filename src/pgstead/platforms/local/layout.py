@@ -168,20 +168,19 @@ def make_runtime(places: Places, here: MachinePlaces) -> None:
     make_folder(here.runtime)
 
 
-def put_aside(places: Places, machine: str, data: Collection[str]) -> Path | None:
-    """Move a machine's data folders away; gives the new place, or None if there was no data."""
+def put_aside(places: Places, machine: str, data: Collection[str]) -> None:
+    """Move a machine's data folders away, if they hold anything."""
     here = places.machine(machine)
     with explained(here.folder):
         full = [path for path in data if _holds_anything(here.of(path))]
     if not full:
-        return None
+        return
     aside = _unused(places.kept, machine)
     for path in full:
         target = aside / path.lstrip("/")
         with explained(target):
             make_folder(target.parent)
             here.of(path).replace(target)
-    return aside
 
 
 def remove_machine(places: Places, machine: str, keep: Collection[str] = ()) -> None:
