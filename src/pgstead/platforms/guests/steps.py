@@ -101,9 +101,9 @@ def push(guest: RunningMachine, todo: Actions, changed: Mapping[str, OnChange]) 
 
 
 def settle(guest: RunningMachine, resource: Resource) -> None:
-    """Check a machine that was just started, and repair what is not as it should be.
+    """Check a machine that was just started, repair it, and wait until its services are ready.
 
-    That is what could not be seen while it was off, or changed since its creation began.
+    A repair is for what could not be seen while it was off, or changed since its creation began.
     """
     if guest.reach is None:
         return
@@ -125,15 +125,15 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
     unseen = [value.reason for value in seen.values() if isinstance(value, Unknown)]
     if unseen:
         raise NotReady(f"{guest.machine.name} cannot be checked: {unseen[0]}")
-    if not wrong:
-        return
-    stopped = frozenset(key.partition(":")[2] for key, value in seen.items() if value == STOPPED)
-    todo = actions(guest.machine.software, wrong, stopped)
-    push(guest, todo, wrong)
-    for service in todo.reload:
-        guest.reload(service)
-    for service in (*todo.start, *todo.restart):
-        guest.restart(service)
+    if wrong:
+        stopped = frozenset(key.partition(":")[2] for key in seen if seen[key] == STOPPED)
+        todo = actions(guest.machine.software, wrong, stopped)
+        push(guest, todo, wrong)
+        for service in todo.reload:
+            guest.reload(service)
+        for service in (*todo.start, *todo.restart):
+            guest.restart(service)
+    guest.wait_ready(guest.machine.software.services)
 
 
 def _await_disk(guest: RunningMachine) -> None:

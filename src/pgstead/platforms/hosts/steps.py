@@ -47,9 +47,7 @@ def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, st
         write_and_set_up(guest, bindings, setup=files)
 
     def ready() -> None:
-        guest = deployment.guest(machine)
-        settle(guest, resource_there(resource, places))
-        guest.wait_ready(machine.software.services)
+        settle(deployment.guest(machine), resource_there(resource, places))
 
     yield Step(f"install packages on {host}", partial(packages.prepare, deployment, host))
     yield Step(f"set up {machine.name} on {host}", set_up)

@@ -62,7 +62,6 @@ class _MachineSteps:
         guest = self._guest()
         guest.wait_reached(self.deployment.settings.boot_deadline)
         settle(guest, self.resource)
-        guest.wait_ready(self.machine.software.services)
 
     def _guest(self) -> RunningDomain:
         return self.deployment.guest(self.resource)

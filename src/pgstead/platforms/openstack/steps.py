@@ -118,9 +118,7 @@ class SettingUp:
 
     def wait_ready(self) -> None:
         """Wait until its services are ready."""
-        guest = self._guest()
-        settle(guest, self.resource)
-        guest.wait_ready(self.machine.software.services)
+        settle(self._guest(), self.resource)
 
     def wait_first_boot(self) -> None:
         """Without access: wait until the console reports that the first boot has succeeded."""
@@ -398,7 +396,6 @@ class Changing:
         guest = self._guest()
         guest.wait_reached(self.deployment.settings.boot_deadline)
         settle(guest, self.resource)
-        guest.wait_ready(self.machine.software.services)
 
     def _server(self) -> Server:
         return servers.require(self.deployment, self.name)
