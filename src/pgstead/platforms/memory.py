@@ -6,6 +6,7 @@ import ipaddress
 import json
 import threading
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
@@ -17,7 +18,7 @@ from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.cloud_init.places import located
 from pgstead.platforms.faults import Unbreakable
-from pgstead.platforms.software import attributes
+from pgstead.platforms.software import attributes, resource_of
 from pgstead.reach.base import Reach
 
 
@@ -150,14 +151,8 @@ class MemoryPlatform:
         return tuple(self._resource(machine, digest) for machine in machines)
 
     def _resource(self, machine: Machine, digest: Digest) -> Resource:
-        return Resource(
-            f"machine.{machine.name}",
-            "machine",
-            attributes(located(machine, unmarked), digest),
-            tuple(f"machine.{name}" for name in machine.after),
-            holds_data=any(directory.data for directory in machine.software.directories),
-            body=machine,
-        )
+        resource = resource_of(machine, attributes(located(machine, unmarked), digest), {})
+        return replace(resource, only_copy=False)  # there is no data to lose
 
     def observe(
         self, targets: Mapping[str, Resource | Recorded], digest: Digest

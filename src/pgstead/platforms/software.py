@@ -22,6 +22,7 @@ import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from pgstead.engine.resource import Attribute, Recorded, Resource
 from pgstead.machine import (
@@ -34,7 +35,9 @@ from pgstead.machine import (
     Software,
     significant,
 )
+from pgstead.membership import StandaloneServer
 
+KIND = "machine"
 PRESENT = "present"
 RUNNING = "running"
 STOPPED = "stopped"
@@ -81,6 +84,22 @@ def content_digest(text: str, secret: Callable[[str], str] | None, file: File | 
     """
     whole = file is not None and not file.bootstrap
     return (secret or plain_digest)(text if whole else significant(text))
+
+
+def resource_of(
+    machine: Machine, attributes: Mapping[str, Attribute], place: Mapping[str, Any]
+) -> Resource:
+    holds_data = any(one.data for one in machine.software.directories)
+    return Resource(
+        address=f"{KIND}.{machine.name}",
+        kind=KIND,
+        attributes=attributes,
+        after=tuple(f"{KIND}.{name}" for name in machine.after),
+        place=place,
+        holds_data=holds_data,
+        only_copy=holds_data and isinstance(machine.membership, StandaloneServer),
+        body=machine,
+    )
 
 
 def wanted_machine(target: Resource | Recorded) -> Machine | None:

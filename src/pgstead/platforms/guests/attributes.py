@@ -9,13 +9,12 @@ from typing import Any
 
 from pgstead.engine.resource import Attribute, Recorded, Resource
 from pgstead.machine import Disk, Machine, OnChange
-from pgstead.membership import StandaloneServer
 from pgstead.platforms import software
 from pgstead.platforms.base import Digest
 from pgstead.platforms.cloud_init.restarts import NEEDRESTART, POLICY
 from pgstead.platforms.cloud_init.units import unit
 
-KIND = "machine"
+KIND = software.KIND
 ON, OFF = "on", "off"
 GIVEN_DATA = "given_data"
 """The key, in a resource's `place`, for the data volume that the stack file names."""
@@ -64,20 +63,10 @@ def _wish(machine: Machine) -> Disk | None:
 def machine_resource(
     machine: Machine, attributes: Mapping[str, Attribute], place: Mapping[str, Any]
 ) -> Resource:
-    data = [one.path for one in machine.software.directories if one.data]
     disk = machine.guest.data_disk
     given = {GIVEN_DATA: disk.volume_id} if disk and disk.volume_id is not None else {}
-    return Resource(
-        address=f"{KIND}.{machine.name}",
-        kind=KIND,
-        attributes=attributes,
-        after=tuple(f"{KIND}.{name}" for name in machine.after),
-        place={**place, **given},
-        holds_data=bool(data),
-        only_copy=bool(data) and isinstance(machine.membership, StandaloneServer),
-        outlives=disk is not None,
-        body=machine,
-    )
+    resource = software.resource_of(machine, attributes, {**place, **given})
+    return replace(resource, outlives=disk is not None)
 
 
 def outside(

@@ -8,12 +8,9 @@ from typing import Any
 
 from pgstead.engine.resource import Resource
 from pgstead.machine import Command, File, Machine, Service, replace_tokens
-from pgstead.membership import StandaloneServer
 from pgstead.platforms.local.binaries import Binaries
 from pgstead.platforms.local.places import MachinePlaces, Places
-from pgstead.platforms.software import attributes
-
-KIND = "machine"
+from pgstead.platforms.software import KIND, attributes, resource_of
 
 Text = Callable[[str], str]
 
@@ -63,16 +60,8 @@ def translation(places: MachinePlaces, binaries: Binaries, major: str | None = N
 def resource(machine: Machine, places: Places, digest: Callable[[str], str]) -> Resource:
     """The resource of a machine with real paths."""
     data = [one.path for one in machine.software.directories if one.data]
-    return Resource(
-        address=f"{KIND}.{machine.name}",
-        kind=KIND,
-        attributes=attributes(machine, digest, local_mode),
-        after=tuple(f"{KIND}.{name}" for name in machine.after),
-        place=place(places, machine.name, machine.address, data),
-        holds_data=bool(data),
-        only_copy=bool(data) and isinstance(machine.membership, StandaloneServer),
-        body=machine,
-    )
+    where = place(places, machine.name, machine.address, data)
+    return resource_of(machine, attributes(machine, digest, local_mode), where)
 
 
 def place(places: Places, machine: str, address: str, data: Iterable[str]) -> dict[str, Any]:
