@@ -127,13 +127,9 @@ class HostConnection:
     def _become_root(self) -> None:
         """Whatever keeps `true` from running stops every command, e.g. an expired password."""
         done = self._root(["true"], timeout=CONNECT_SECONDS)
-        if done.code != 0:
-            by_hand = shlex.join(["ssh", *self._chosen(), self.destination, "sudo", "true"])
-            said = tail(done.stderr, 2) or f"exit code {done.code}"
-            raise PlatformError(
-                f"host {self.login.name} runs no command as root: {said}",
-                hint=f"this has to work: {by_hand}",
-            )
+        by_hand = shlex.join(["ssh", *self._chosen(), self.destination, "sudo", "true"])
+        what = f"host {self.login.name} runs no command as root"
+        done.check(what, lines=2, hint=f"this has to work: {by_hand}")
 
     def _root(
         self, argv: Sequence[str], *, timeout: float, stdin: str = "", file: Path | None = None

@@ -10,7 +10,7 @@ from pgstead import agent, programs
 from pgstead.agent.common.units import format_size
 from pgstead.agent.files.paths import SERVICE_USERS
 from pgstead.errors import PgsteadError
-from pgstead.parallel import side_by_side, together
+from pgstead.parallel import for_each
 from pgstead.platforms import releases
 from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.hosts import preflight
@@ -58,16 +58,15 @@ def doctor(
     servers = running(settings.hosts, "postgres")
     try:
         seen: dict[str, Host] = {}
-        answers = side_by_side(lambda host: _look(deployment, host), settings.hosts)
-        for host, answer in zip(settings.hosts, answers, strict=True):
+        for host, answer in for_each(lambda host: _look(deployment, host), settings.hosts).items():
             if isinstance(answer, Finding):
                 found.append(answer)
             else:
                 seen[host] = answer
                 found += _own(host, answer, settings.folder, small=host not in servers)
         found += _alike(seen, servers)
-        asked = {host: host for host in servers if host in seen}
-        if words := mixed_architectures(together(systems.architecture, asked)):
+        asked = [host for host in servers if host in seen]
+        if words := mixed_architectures(for_each(systems.architecture, asked)):
             found.append(Finding("architectures", True, "differ", hint=words, advice=True))
         if len(seen) == len(settings.hosts):
             found += _between(deployment, ports)

@@ -13,7 +13,7 @@ from pgstead.engine.resource import Attribute, Data, Observed, Recorded, Resourc
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import Capacity, Machine, OnChange
 from pgstead.modules.base import Facts
-from pgstead.parallel import together
+from pgstead.parallel import for_each, together
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
 from pgstead.platforms.hosts import disks, observe, placement, preflight, processes, steps, systems
@@ -77,8 +77,8 @@ class HostsPlatform:
         )
 
     def _replication_warning(self, addresses: Collection[str]) -> str | None:
-        hosts = {host: host for host in map(self.host_at, addresses)}
-        return systems.mixed_architectures(together(self.systems.architecture, hosts))
+        hosts = map(self.host_at, addresses)
+        return systems.mixed_architectures(for_each(self.systems.architecture, hosts))
 
     def _address_of(self, host: str) -> str | None:
         return self.deployment.address_of(host) if host in self.hosts else None

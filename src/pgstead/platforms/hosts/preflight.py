@@ -24,7 +24,7 @@ from pgstead.membership import (
     PatroniMember,
 )
 from pgstead.modules.parts.software import numbers
-from pgstead.parallel import side_by_side
+from pgstead.parallel import for_each
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.systems import ANYWHERE, Systems
@@ -257,7 +257,7 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
         sources = {peer: told["sources"][peer]} if checked and peer in told["sources"] else {}
         return HostReport((), listeners, told["unreachable"], absent, sources)
 
-    return dict(zip(ports, side_by_side(ask, ports), strict=True))
+    return for_each(ask, ports)
 
 
 _PROGRAMS = 'for one; do command -v "$one" >/dev/null || echo "$one"; done'

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from pgstead import agent
 from pgstead.errors import PlatformError
-from pgstead.parallel import side_by_side
+from pgstead.parallel import for_each, side_by_side
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.releases import System
 from pgstead.spec.layout import running
@@ -91,8 +91,7 @@ class Systems:
     @property
     def all(self) -> Mapping[str, System]:
         """Each host's system, by the host's name. Raises `PlatformError` if one cannot tell."""
-        hosts = list(self._deployment.settings.hosts)
-        return dict(zip(hosts, side_by_side(self.of, hosts), strict=True))
+        return for_each(self.of, self._deployment.settings.hosts)
 
     def _ask(self, host: str) -> System:
         way = self._deployment.on_host(self._deployment.login(host))

@@ -13,6 +13,7 @@ import os
 import shutil
 import sys
 import sysconfig
+from contextlib import suppress
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -186,11 +187,8 @@ def _copy_folder(source: Path, target: Path, *without: str) -> None:
 def _link_or_copy(source: str, target: str) -> str:
     """Hard-link what everybody can read, which costs nothing; copy anything else."""
     if Path(source).stat().st_mode & 0o004:
-        try:
+        with suppress(OSError):  # on another file system
             os.link(source, target)
-        except OSError:  # on another file system
-            pass
-        else:
             return target
     shutil.copy2(source, target)
     mode = Path(target).stat().st_mode

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from pgstead.agent.common.files import read_text
 from pgstead.errors import PlatformError
 
 _LISTEN = "0A"
@@ -79,10 +80,7 @@ def who_listens(address: str, port: int) -> str:
 
 def _read(table: Path) -> Iterator[Listener]:
     """A row of the kernel's table has the local address, the state and the inode at 1, 3 and 9."""
-    try:
-        lines = table.read_text().splitlines()[1:]
-    except OSError:
-        return
+    lines = (read_text(table) or "").splitlines()[1:]
     for row in map(str.split, lines):
         if row[3] == _LISTEN:
             address, _, port = row[1].partition(":")
