@@ -104,8 +104,7 @@ class GuestReach:
         self.transport.write_all([(f"{package.path}.json", package.content, "root", 0o600)])
         words = agent.command("files/package_folder.py", package.path)
         done = self.transport.execute(words, timeout=INSTALL_SECONDS)
-        if done.code != 0:
-            raise write_failed(self.transport.machine, package.path, done)
+        check_written(self.transport.machine, package.path, done)
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
         """Run a command as root; its words may hold tokens."""
@@ -215,16 +214,14 @@ def from_file(path: str, argv: Sequence[str]) -> list[str]:
     return ["sh", "-c", 'exec <"$1" && rm -f -- "$1" && shift && exec "$@"', "sh", path, *argv]
 
 
-def write_failed(machine: str, path: str, done: Finished) -> PlatformError:
-    """The error for a file that could not be written."""
-    return PlatformError(
-        f"{path} could not be written on machine {machine}: {done.reason(3)}",
-        hint="the old file is unchanged",
-    )
+def check_written(machine: str, path: str, done: Finished) -> Finished:
+    """The result of a command that writes a file. Raises `PlatformError` if it failed."""
+    what = f"{path} could not be written on machine {machine}"
+    return done.check(what, lines=3, hint="the old file is unchanged")
 
 
 def described(files: Sequence[Text]) -> str:
-    """The files of one request, for `write_failed`."""
+    """The files of one request, for `check_written`."""
     return files[0][0] if len(files) == 1 else f"one of {len(files)} files"
 
 

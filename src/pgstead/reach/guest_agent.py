@@ -21,12 +21,12 @@ from pgstead.reach.guest import (
     GuestReach,
     Text,
     bounded,
+    check_written,
     described,
     from_file,
     is_late,
     late,
     script,
-    write_failed,
 )
 from pgstead.waiting import wait, waiting_for_command
 
@@ -80,10 +80,7 @@ class AgentTransport:
         """Nothing is kept open."""
 
     def _settled(self, path: str, argv: Sequence[str]) -> Finished:
-        done = self.execute(argv, timeout=WRITE_SECONDS)
-        if done.code != 0:
-            raise write_failed(self.machine, path, done)
-        return done
+        return check_written(self.machine, path, self.execute(argv, timeout=WRITE_SECONDS))
 
     def _fill(self, path: str, data: bytes) -> None:
         handle = self._ask("guest-file-open", {"path": path, "mode": "w"})

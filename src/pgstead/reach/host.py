@@ -22,7 +22,7 @@ from pgstead import agent, redaction
 from pgstead.errors import PgsteadError, PlatformError, Unreachable
 from pgstead.reach import sudo
 from pgstead.reach.base import Finished, split_variables
-from pgstead.reach.guest import Text, bounded, described, write_failed
+from pgstead.reach.guest import Text, bounded, check_written, described
 from pgstead.reach.ssh import (
     CONNECT_SECONDS,
     FAILED,
@@ -294,8 +294,7 @@ class HostTransport:
         words = agent.command("files/write_all.py")
         given = json.dumps(list(files))
         done = self.connection().execute(words, timeout=WRITE_SECONDS, stdin=given)
-        if done.code != 0:
-            raise write_failed(self.machine, described(files), done)
+        check_written(self.machine, described(files), done)
 
     def close(self) -> None:
         """The connection is the host's, whose other machines may need it."""

@@ -23,10 +23,10 @@ from pgstead.reach.guest import (
     GuestReach,
     Text,
     bounded,
+    check_written,
     described,
     is_late,
     late,
-    write_failed,
 )
 from pgstead.run import run, tail
 from pgstead.waiting import waiting_for_command
@@ -121,8 +121,7 @@ class SshTransport:
         """Write many files with one request; they go through standard input."""
         words = agent.command("files/write_all.py")
         done = self.execute(words, stdin=json.dumps(files), timeout=WRITE_SECONDS)
-        if done.code != 0:
-            raise write_failed(self.machine, described(files), done)
+        check_written(self.machine, described(files), done)
 
     def close(self) -> None:
         """Close the connection that is kept open, if there is one."""
