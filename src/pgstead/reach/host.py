@@ -26,13 +26,12 @@ from pgstead.reach.guest import Text, bounded, check_written, described
 from pgstead.reach.ssh import (
     CONNECT_SECONDS,
     FAILED,
-    PERSIST_SECONDS,
-    SOCKET_BYTES,
+    UNATTENDED,
     WRITE_SECONDS,
     control_socket,
-    option_path,
     own_folder,
     run_client,
+    sharing,
 )
 from pgstead.run import run, tail
 from pgstead.waiting import waiting_for
@@ -158,22 +157,12 @@ class HostConnection:
 
     def _client(self) -> list[str]:
         settings: dict[str, object] = {
-            "BatchMode": "yes",
-            "ConnectTimeout": CONNECT_SECONDS,
-            "ServerAliveInterval": 5,
-            "ServerAliveCountMax": 6,
-            "ForwardAgent": "no",
+            **UNATTENDED,
             "ClearAllForwardings": "yes",
             "PermitLocalCommand": "no",
             "RemoteCommand": "none",
-            "LogLevel": "ERROR",
+            **sharing(self._control),
         }
-        if len(os.fsencode(self._control)) <= SOCKET_BYTES:
-            settings |= {
-                "ControlMaster": "auto",
-                "ControlPath": option_path(self._control),
-                "ControlPersist": PERSIST_SECONDS,
-            }
         return ["ssh", "-T", *self._chosen(), *(f"-o{key}={one}" for key, one in settings.items())]
 
     def _chosen(self) -> list[str]:

@@ -42,6 +42,16 @@ FAILED = 255
 
 WRITE_SECONDS = 120.0
 
+UNATTENDED = {
+    "BatchMode": "yes",
+    "ConnectTimeout": CONNECT_SECONDS,
+    "ServerAliveInterval": 5,
+    "ServerAliveCountMax": 6,
+    "ForwardAgent": "no",
+    "LogLevel": "ERROR",
+}
+"""The options of every connection, to a guest or to a host."""
+
 SOCKET_BYTES = 103 - 17
 """The longest path of the control socket: macOS allows 103 bytes, Linux 107, and ssh first binds
 a name that is 17 bytes longer."""
@@ -161,13 +171,8 @@ def options(target: SshTarget) -> list[str]:
         "IdentitiesOnly": "yes",
         "IdentityAgent": "none",
         "PreferredAuthentications": "publickey",
-        "BatchMode": "yes",
-        "ConnectTimeout": CONNECT_SECONDS,
-        "ServerAliveInterval": 5,
-        "ServerAliveCountMax": 6,
-        "ForwardAgent": "no",
-        "LogLevel": "ERROR",
-        **_sharing(target),
+        **UNATTENDED,
+        **(sharing(target.control) or {"ControlMaster": "no", "ControlPath": "none"}),
     }
     # -F: the user's own settings are ignored.
     return ["-F", "none", *(f"-o{name}={value}" for name, value in settings.items())]
@@ -224,13 +229,13 @@ _REASONS = (
 )
 
 
-def _sharing(target: SshTarget) -> dict[str, object]:
+def sharing(control: Path) -> dict[str, object]:
     """Options to use one connection for many commands, where its socket's path is short enough."""
-    if len(os.fsencode(target.control)) > SOCKET_BYTES:
-        return {"ControlMaster": "no", "ControlPath": "none"}
+    if len(os.fsencode(control)) > SOCKET_BYTES:
+        return {}
     return {
         "ControlMaster": "auto",
-        "ControlPath": option_path(target.control),
+        "ControlPath": option_path(control),
         "ControlPersist": PERSIST_SECONDS,
     }
 
