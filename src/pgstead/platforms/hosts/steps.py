@@ -90,17 +90,13 @@ def delete(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
     name, host = str(place["machine"]), str(place[HOST])
     way = deployment.on_host(deployment.login_of(place))
 
-    def unless_given_up(work: Callable[[], None]) -> Callable[[], None]:
+    def unless_given_up(work: Callable[[], None]) -> None:
         """A host that was taken out of the stack file may be gone for good."""
-
-        def step() -> None:
-            try:
-                work()
-            except Unreachable:
-                if deployment.is_wanted(place):
-                    raise
-
-        return step
+        try:
+            work()
+        except Unreachable:
+            if deployment.is_wanted(place):
+                raise
 
     data_folders = [str(one) for one in place.get("data", ())]
     stop = partial(_stop, way, places)
@@ -109,8 +105,8 @@ def delete(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
         disks.require(way, deployment.stack, place)
         _remove(way, places, data_folders, data)
 
-    yield Step(f"stop {name} on {host}", unless_given_up(stop), stops=EVERY_SERVICE)
-    yield Step(f"remove {name} from {host}{_FATES[data]}", unless_given_up(remove))
+    yield Step(f"stop {name} on {host}", partial(unless_given_up, stop), stops=EVERY_SERVICE)
+    yield Step(f"remove {name} from {host}{_FATES[data]}", partial(unless_given_up, remove))
 
 
 _FATES = {

@@ -38,15 +38,11 @@ def allocate(
 
 
 def _candidates(deployment: Deployment, used: set[str]) -> Iterator[str]:
+    """Those of the range, or of the network by the first host that is up. Raises `HostDown`."""
     if deployment.settings.addresses is not None:
         first, last = span(deployment.settings.addresses)
         numbers = range(int(first), int(last) + 1)
         return (one for n in numbers if (one := str(ipaddress.IPv4Address(n))) not in used)
-    return _of_network(deployment, used)
-
-
-def _of_network(deployment: Deployment, used: set[str]) -> Iterator[str]:
-    """The network's free addresses, by the first host that is up. Raises `HostDown`."""
     down: list[HostDown] = []
     for host in deployment.hosts:
         try:

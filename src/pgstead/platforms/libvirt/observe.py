@@ -10,7 +10,7 @@ from pgstead.engine.resource import Observed, Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.platforms.base import Digest, Found
 from pgstead.platforms.guests import attributes
-from pgstead.platforms.guests.observe import GuestLook, Values, observe_each
+from pgstead.platforms.guests.observe import GuestLook, Values
 from pgstead.platforms.libvirt import data, domains, metadata, resources, volumes
 from pgstead.platforms.libvirt.connection import Host, HostDown
 from pgstead.platforms.libvirt.data import DATA
@@ -26,13 +26,7 @@ USES = (("os", ""), (DATA, ""), ("seed", ".iso"))
 """The uses of a machine's own volumes, and how their names end."""
 
 
-def observe(
-    deployment: Deployment, targets: Mapping[str, Resource | Recorded], digest: Digest
-) -> dict[str, Observed]:
-    return observe_each(lambda target: _machine(deployment, target, digest), targets)
-
-
-def _machine(deployment: Deployment, target: Resource | Recorded, digest: Digest) -> Observed:
+def observe(deployment: Deployment, target: Resource | Recorded, digest: Digest) -> Observed:
     """One machine; Unknown where its host is down."""
     known = deployment.recorded().get(target.address)
     # It stays on the host where it was created.

@@ -17,6 +17,7 @@ from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.inside import missing_disk
 from pgstead.platforms.guests.keys import Keys
+from pgstead.platforms.guests.observe import observe_each
 from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.guests.records import data_is_given
 from pgstead.platforms.guests.running_machine import restart, wait_answers
@@ -131,7 +132,7 @@ class LibvirtPlatform:
         self, targets: Mapping[str, Resource | Recorded], digest: Digest
     ) -> Mapping[str, Observed]:
         """What exists; a machine whose host is down is Unknown."""
-        return observe(self.deployment, targets, digest)
+        return observe_each(lambda target: observe(self.deployment, target, digest), targets)
 
     def found(self) -> tuple[Found, ...]:
         """The domains on all hosts whose metadata names this stack."""

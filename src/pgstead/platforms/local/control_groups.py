@@ -106,11 +106,6 @@ class ControlGroups:
         return None
 
 
-def writable(root: Path) -> bool:
-    """Whether groups can be created there."""
-    return os.access(root, os.W_OK)
-
-
 def _inside(group: Path) -> list[int]:
     return [int(line) for line in (group / "cgroup.procs").read_text().split()]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from pgstead.errors import PgsteadError, PlatformError, Refused
 from pgstead.platforms.faults import Breakage, Cut, Process
 from pgstead.platforms.local import power, processes
-from pgstead.platforms.local.control_groups import ControlGroups, mounted, writable
+from pgstead.platforms.local.control_groups import ControlGroups, mounted
 from pgstead.platforms.local.script import SEARCH_PATH
 from pgstead.platforms.local.services import Services
 from pgstead.platforms.local.supervisor import Supervisor
@@ -123,7 +123,7 @@ class Cutting:
             return "on the local platform only root may have the kernel drop packets"
         if self._nft is None:
             return "nft is not installed (the package nftables)"
-        if self._groups is None or not writable(self._groups.root):
+        if self._groups is None or not os.access(self._groups.root, os.W_OK):
             return "control groups (version 2) cannot be made on this machine"
         return self._refusal(self._groups)
 

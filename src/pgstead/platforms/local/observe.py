@@ -5,7 +5,7 @@ from __future__ import annotations
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 
 from pgstead.agent.files.package_folder import installed
@@ -78,7 +78,7 @@ class Observation:
             kind, _, name = key.partition(":")
             if kind == "file":
                 digest = self._digest if name in secrets else None
-                value = _readable(partial(_file, here.of(name), digest, files.get(name)))
+                value = _file(here.of(name), digest, files.get(name))
             else:
                 value = self._value(here, kind, name)
             if value is not None:
@@ -123,17 +123,13 @@ def _card_keys(card: Card) -> Iterable[str]:
         yield f"running:{service.name}"
 
 
-def _file(path: Path, secret: Callable[[str], str] | None, wanted: File | None) -> str | None:
-    is_package = path.is_symlink() and path.is_dir()
-    text = installed(str(path)) if is_package else read_file(path)
-    return None if text is None else content_digest(text, secret, wanted)
-
-
-def _readable(read: Callable[[], str | None]) -> Value | Unknown:
+def _file(path: Path, secret: Callable[[str], str] | None, wanted: File | None) -> Value | Unknown:
     try:
-        return read()
+        is_package = path.is_symlink() and path.is_dir()
+        text = installed(str(path)) if is_package else read_file(path)
     except PermissionError as error:
         return Unknown(f"{error.filename}: {error.strerror}")
+    return None if text is None else content_digest(text, secret, wanted)
 
 
 def _mode(path: Path) -> str | None:

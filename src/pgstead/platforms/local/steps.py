@@ -34,7 +34,7 @@ def create(layout: Layout, services_of: ServicesOf, bindings: Mapping[str, str])
 
     yield Step(f"write the files of {machine.name}", write_files)
     for command in machine.software.setup:
-        yield Step(f"set up: {command.name}", _setting_up(layout, command))
+        yield Step(f"set up: {command.name}", partial(_set_up, layout, command))
     yield Step(f"start {machine.name}", lambda: _start(layout, services))
     yield Step(f"wait until {machine.name} is ready", services.wait_ready)
 
@@ -95,18 +95,15 @@ def delete(places: Places, services: Services, data: Data) -> Steps:
     yield Step(f"remove the folder of {name}{rest}", remove)
 
 
-def _setting_up(layout: Layout, command: Command) -> Callable[[], None]:
-    def run() -> None:
-        try:
-            layout.set_up(command)
-        except CommandFailed as error:
-            log = layout.here.log(SETUP)
-            with layout.places.account.acting():
-                text = tail_of(log)
-            message = f"{error.message.partition(': ')[0]}\n{text}"
-            raise CommandFailed(message, hint=f"the whole log is in {log}") from error
-
-    return run
+def _set_up(layout: Layout, command: Command) -> None:
+    try:
+        layout.set_up(command)
+    except CommandFailed as error:
+        log = layout.here.log(SETUP)
+        with layout.places.account.acting():
+            text = tail_of(log)
+        message = f"{error.message.partition(': ')[0]}\n{text}"
+        raise CommandFailed(message, hint=f"the whole log is in {log}") from error
 
 
 def _start(layout: Layout, services: Services) -> None:
