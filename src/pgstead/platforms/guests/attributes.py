@@ -26,6 +26,9 @@ DISKS = {OS_DISK: "os", DATA_DISK: "data"}
 SOFTWARE = "software"
 """Where pgstead has no access to the machine: a digest of all of its software, as installed."""
 
+NOTED = (IMAGE, INTERFACES, ADMIN, SOFTWARE)
+"""What a machine was made from, but its host or cloud does not show: it is kept in its metadata."""
+
 _INSIDE = frozenset(("file", "mode", "directory", "service", "running", "package", "setup"))
 
 

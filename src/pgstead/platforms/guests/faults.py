@@ -21,6 +21,7 @@ SECONDS = 30.0
 TABLE = "pgstead_drill"
 """The table of nftables for lost packets; nothing else is in it."""
 
+NO_RULES = f"add table inet {TABLE}; delete table inet {TABLE}"  # no error without one
 
 _SET_CLOCK = "import sys, time; time.clock_settime(time.CLOCK_REALTIME, float(sys.argv[1]))"
 _STEP_CLOCK = (
@@ -68,8 +69,7 @@ class GuestBreaking:
 
     def mend(self, machine: str) -> None:
         """Stop losing the machine's packets."""
-        words = f"add table inet {TABLE}; delete table inet {TABLE}"  # no error without one
-        self._done(machine, ["nft", words])
+        self._done(machine, ["nft", NO_RULES])
 
     def step_clock(self, machine: str, seconds: float) -> None:
         if reason := self.cannot(Breakage.CLOCK, machine):
@@ -86,7 +86,7 @@ class GuestBreaking:
 
 def rules(cut: Cut) -> str:
     """The rules that lose the packets, as one command of nft; they replace earlier ones."""
-    lines = [f"add table inet {TABLE}; delete table inet {TABLE}; add table inet {TABLE}"]
+    lines = [NO_RULES, f"add table inet {TABLE}"]
     lines += _chain("output", "daddr", cut) if cut.sent else ()
     lines += _chain("input", "saddr", cut) if cut.received else ()
     return "; ".join(lines)

@@ -9,10 +9,8 @@ from dataclasses import dataclass, replace
 
 from pgstead import agent
 from pgstead.platforms.faults import Breakage, Cut, HostFault, Process
-from pgstead.platforms.guests.faults import TABLE, GuestBreaking
+from pgstead.platforms.guests.faults import NO_RULES, TABLE, GuestBreaking
 from pgstead.platforms.hosts.processes import Processes
-
-_NO_RULES = f"add table inet {TABLE}; delete table inet {TABLE}"
 
 
 @dataclass(frozen=True)
@@ -66,7 +64,7 @@ class HostBreaking(GuestBreaking):
 
     def restore_host(self, machines: Sequence[str]) -> None:
         """Let their packets pass, and their processes go on or start."""
-        self._whole("restore", machines, _NO_RULES, None)
+        self._whole("restore", machines, NO_RULES, None)
 
     def _whole(self, how: str, machines: Sequence[str], rules: str, virtual_ip: str | None) -> str:
         here = [self.of(name) for name in machines]
@@ -83,7 +81,7 @@ class HostBreaking(GuestBreaking):
 def _silence(ports: Collection[int]) -> str:
     """Rules that drop what enters or leaves the host; no other table can let it pass."""
     listed = ", ".join(map(str, sorted(ports)))
-    lines = [_NO_RULES, f"add table inet {TABLE}"]
+    lines = [NO_RULES, f"add table inet {TABLE}"]
     for hook, way in (("prerouting", "iifname"), ("postrouting", "oifname")):
         chain = f"inet {TABLE} {hook}"
         lines.append(f"add chain {chain} {{ type filter hook {hook} priority -300; }}")

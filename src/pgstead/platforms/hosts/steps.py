@@ -21,13 +21,11 @@ from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.observe import HOST, card, resource_there
 from pgstead.platforms.hosts.packages import LEFT_ALONE, NO_MAIN_CLUSTER
 from pgstead.platforms.hosts.places import CARD, Places, recorded_places
-from pgstead.platforms.hosts.processes import KILL_SECONDS, Processes
+from pgstead.platforms.hosts.processes import KILL_SECONDS, STOP_SECONDS, Processes
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import GuestReach
 from pgstead.reach.work import DELETING, run_patiently
 from pgstead.waiting import wait
-
-STOP_SECONDS = 300.0
 
 
 def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, str]) -> Steps:

@@ -14,7 +14,7 @@ from pgstead.engine.resource import Resource
 from pgstead.errors import Unreachable
 from pgstead.machine import Disk, Machine, Nic
 from pgstead.platforms.cloud_init.first_boot import Access, FirstBoot, first_boot
-from pgstead.platforms.guests.attributes import ADMIN, IMAGE, INTERFACES, SOFTWARE
+from pgstead.platforms.guests.attributes import NOTED
 from pgstead.platforms.guests.redaction import hidden
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.deployment import Deployment
@@ -32,9 +32,6 @@ from pgstead.platforms.libvirt.names import DATA_SERIAL, OS_SERIAL
 from pgstead.platforms.libvirt.reach import way
 
 AGENT = "qemu-guest-agent"
-
-_NOTED = (IMAGE, INTERFACES, ADMIN, SOFTWARE)
-"""What a domain was made from but does not show: it is written into its metadata."""
 
 
 def first_boot_of(
@@ -101,7 +98,7 @@ def domain(
         "user": guest.admin.user,
         "wired": wired(wires),
         "seed": mark,
-        **{key: values[key] for key in _NOTED if key in values},
+        **{key: values[key] for key in NOTED if key in values},
     }
     return Domain(
         name=str(resource.place["domain"]),

@@ -12,14 +12,12 @@ from pgstead.machine import Machine, Nic
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.roles import Wanted, rules
 from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.guests.ssh import SshWays
 from pgstead.platforms.openstack.catalog import Catalog, Network, Subnet
 from pgstead.platforms.openstack.connection import Cloud
 from pgstead.platforms.openstack.names import Naming
 from pgstead.reach.base import Reach
 from pgstead.spec.openstack import OpenStackPlatform
-
-ReachOf = Callable[[str, str, str], Reach]
-"""Gives the way into a machine, from its name, address and first user."""
 
 
 @dataclass
@@ -31,7 +29,7 @@ class Deployment:
     cloud: Cloud
     catalog: Catalog
     keys: Keys
-    reach_of: ReachOf | None
+    reach_of: SshWays | None
     recorded: Callable[[], Mapping[str, Recorded]]
     machines: dict[str, Machine] = field(default_factory=dict)
     """The wanted machines, by name: the groups of their roles allow each other in."""

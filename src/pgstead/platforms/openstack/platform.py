@@ -21,7 +21,7 @@ from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.guests.records import data_is_given, record_of
 from pgstead.platforms.guests.redaction import hidden
 from pgstead.platforms.guests.running_machine import restart, wait_answers
-from pgstead.platforms.guests.ssh import forget, ssh_ways
+from pgstead.platforms.guests.ssh import SshWays, forget, ssh_ways
 from pgstead.platforms.openstack import (
     addresses,
     groups,
@@ -33,7 +33,7 @@ from pgstead.platforms.openstack import (
 )
 from pgstead.platforms.openstack.catalog import Catalog
 from pgstead.platforms.openstack.connection import Cloud, Connect
-from pgstead.platforms.openstack.deployment import Deployment, ReachOf
+from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.names import LABEL, Naming
 from pgstead.platforms.openstack.observe import find_machines, observe
 from pgstead.platforms.openstack.steps import Changing, Making, remove
@@ -67,7 +67,7 @@ class OpenStackPlatform:
         secret: Callable[[str], str],
         folder: Path,
         recorded: Callable[[], Mapping[str, Recorded]] = dict,
-        reach: ReachOf | None = None,
+        reach: SshWays | None = None,
         connect: Connect | None = None,
     ) -> None:
         keys, cloud, self.folder = Keys(secret), Cloud(settings, connect), folder

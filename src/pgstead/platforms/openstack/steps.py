@@ -16,7 +16,6 @@ from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.cloud_init.script import DONE, FAILED
 from pgstead.platforms.guests import attributes
-from pgstead.platforms.guests.attributes import ADMIN, IMAGE, INTERFACES, SOFTWARE
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import POLL, RunningMachine
 from pgstead.platforms.guests.steps import (
@@ -40,11 +39,6 @@ from pgstead.waiting import wait
 
 BEGUN = f"{KEY}user_data"
 """Metadata of a server: a digest of the texts that it was created with."""
-
-_NOTED = (IMAGE, INTERFACES, ADMIN, SOFTWARE)
-"""Attributes that a server does not show, or that cannot be read: they are written into its
-metadata."""
-
 
 SET_UP = f"{KEY}set_up"
 """Metadata of a server whose machine has been set up."""
@@ -260,7 +254,7 @@ class Making(SettingUp):
             BEGUN: self._mark(data),
             ADDRESS: self.machine.address,
             USER: str(self.machine.guest.admin.user),
-            **{noted(key): str(values[key]) for key in _NOTED if key in values},
+            **{noted(key): str(values[key]) for key in attributes.NOTED if key in values},
         }
 
     def _user_data(self, disks: Disks) -> UserData:
