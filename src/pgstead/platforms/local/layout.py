@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO
@@ -45,26 +45,16 @@ class Layout:
 
     def write_all(self, bindings: Mapping[str, str]) -> None:
         """Write everything; `bindings` replace bootstrap-only values."""
-        with self.places.account.acting():
-            self._base()
-            for directory in self.machine.software.directories:
-                self._directory(directory)
-            for file in self.machine.software.files:
-                self._file(file, bindings)
-            self._scripts()
-            write_card(self.here, card_of(self.machine))
+        software = self.machine.software
+        self._write(software.directories, software.files, bindings)
+        self.note()
 
     def write(self, paths: Collection[str]) -> None:
         """Write those files and folders, and the start scripts, of an existing machine."""
-        with self.places.account.acting():
-            self._base()
-            for directory in self.machine.software.directories:
-                if directory.path in paths:
-                    self._directory(directory)
-            for file in self.machine.software.files:
-                if file.path in paths and file.on_change is not OnChange.CREATE_ONLY:
-                    self._file(file, {})
-            self._scripts()
+        software = self.machine.software
+        folders = [one for one in software.directories if one.path in paths]
+        files = [one for one in software.files if one.on_change is not OnChange.CREATE_ONLY]
+        self._write(folders, [one for one in files if one.path in paths], {})
 
     def remove(self, paths: Collection[str], services: Collection[str]) -> None:
         """Remove files, and the start scripts of services."""
@@ -113,24 +103,23 @@ class Layout:
         mine = (one for one in found if one.machine == self.machine.name)
         return None if any(one.service == SETUP for one in mine) else True
 
-    def _base(self) -> None:
+    def _write(
+        self, directories: Iterable[Directory], files: Iterable[File], bindings: Mapping[str, str]
+    ) -> None:
         here = self.here
-        make_runtime(self.places, here)
-        for folder in (here.folder, here.script("x").parent, here.lock("x").parent):
-            make_folder(folder)
-
-    def _directory(self, directory: Directory) -> None:
-        path = self.here.of(directory.path)
-        if not (directory.data and path.is_dir()):  # the server sets these permissions itself
-            make_folder(path, local_mode(directory.mode))
-
-    def _file(self, file: File, bindings: Mapping[str, str]) -> None:
-        lay_down(self.here.of(file.path), replace(file, content=file.bound(bindings)))
-
-    def _scripts(self) -> None:
-        for service in self.machine.software.services:
-            text = script(self.here, self.stack_id, self.machine.name, service)
-            write_file(self.here.script(service.name), text)
+        with self.places.account.acting():
+            make_runtime(self.places, here)
+            for folder in (here.folder, here.script("x").parent, here.lock("x").parent):
+                make_folder(folder)
+            for directory in directories:
+                path = here.of(directory.path)
+                if not (directory.data and path.is_dir()):  # the server sets its permissions itself
+                    make_folder(path, local_mode(directory.mode))
+            for file in files:
+                lay_down(here.of(file.path), replace(file, content=file.bound(bindings)))
+            for service in self.machine.software.services:
+                text = script(here, self.stack_id, self.machine.name, service)
+                write_file(here.script(service.name), text)
 
 
 def lay_down(place: Path, file: File) -> None:
