@@ -17,6 +17,7 @@ from pgstead.clusters.logins import console_logins
 from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres.content import HOME, NONE, listed
 from pgstead.clusters.postgres.provider import (
+    PrimaryProvider,
     Target,
     changing,
     connected,
@@ -24,19 +25,8 @@ from pgstead.clusters.postgres.provider import (
     is_following,
     targets,
 )
-from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.plan import POOLING
-from pgstead.engine.resource import (
-    Attribute,
-    Observed,
-    Present,
-    Recorded,
-    Resource,
-    Step,
-    Steps,
-    Unknown,
-    Value,
-)
+from pgstead.engine.resource import Attribute, Recorded, Resource, Step, Steps, Value
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
 from pgstead.modules.pooler.pgbouncer import DIGEST_OF_LOGINS, LOGINS_FILE
@@ -66,11 +56,8 @@ def resource_of(target: Target, groups: Groups) -> Resource | None:
     cluster = () if target.scope is None else (target.scope.address,)
     names = dict.fromkeys((*target.servers, *_consoles(target, groups)))
     after = (target.address, *cluster, *(f"machine.{name}" for name in names))
-    return Resource(_address(target), POOLING, attributes, after, body=target)
-
-
-def _address(target: Target) -> str:
-    return f"{POOLING}.{target.address.partition('.')[2]}"
+    address = f"{POOLING}.{target.address.partition('.')[2]}"
+    return Resource(address, POOLING, attributes, after, body=target)
 
 
 def _consoles(target: Target, groups: Groups) -> dict[str, Login]:
@@ -80,30 +67,14 @@ def _consoles(target: Target, groups: Groups) -> dict[str, Login]:
     return console_logins({name: groups.standalone[name] for name in target.servers})
 
 
-class PoolerProvider(ClusterProvider):
+class PoolerProvider(PrimaryProvider):
     """Implements `engine.resource.Provider` for `pooler` resources."""
 
     def __init__(
         self, groups: Groups, *, recorded: Mapping[str, Recorded], previous: Previous
     ) -> None:
-        super().__init__(recorded)
-        self.targets = {_address(one): one for one in targets(groups).values() if one.access.pooled}
-        self.previous = previous
-
-    def _observe(self, address: str) -> Observed:
-        target = self.targets.get(address)
-        if target is None:
-            return None
-        primary = find_primary(target)
-        if primary is None and is_following(target):
-            return Present({FUNCTION: READY, COPIES: listed(())})
-        if primary is None:
-            made = self._was_made(target.address)
-            return Unknown(f"{target.address} has no primary that answers") if made else None
-        try:
-            return Present(dict(self._seen(target, primary)))
-        except ClientError as error:
-            return Unknown(error.message) if self._was_made(address) else None
+        wanted = (resource_of(target, groups) for target in targets(groups).values())
+        super().__init__(wanted, recorded, previous)
 
     def _seen(self, target: Target, primary: str) -> Iterator[tuple[str, Value]]:
         with connected(target, primary, self.previous) as server:
@@ -118,7 +89,7 @@ class PoolerProvider(ClusterProvider):
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Create or repair the function, and remove its copies."""
-        target = self.targets[resource.address]
+        target: Target = self.wanted[resource.address].body
         if is_following(target):
             return
         if FUNCTION in changed:

@@ -16,26 +16,14 @@ from pgstead.clusters.patroni import slots
 from pgstead.clusters.postgres import grants
 from pgstead.clusters.postgres.content import listed
 from pgstead.clusters.postgres.provider import (
+    PrimaryProvider,
     Target,
     changing,
     connected,
-    find_primary,
     is_following,
     targets,
 )
-from pgstead.clusters.provider import ClusterProvider
-from pgstead.engine.resource import (
-    Attribute,
-    Observed,
-    Present,
-    Recorded,
-    Resource,
-    Step,
-    Steps,
-    Unknown,
-    Value,
-)
-from pgstead.errors import ClientError
+from pgstead.engine.resource import Attribute, Recorded, Resource, Step, Steps, Value
 from pgstead.machine import OnChange
 from pgstead.membership import Slot
 
@@ -90,7 +78,7 @@ def _slots(target: Target) -> list[Slot]:
     return [] if target.scope else [one for one in target.access.slots if not one.drop]
 
 
-class ExtensionsProvider(ClusterProvider):
+class ExtensionsProvider(PrimaryProvider):
     """Implements `engine.resource.Provider` for `extensions` resources."""
 
     def __init__(
@@ -101,25 +89,8 @@ class ExtensionsProvider(ClusterProvider):
         previous: Previous,
         warn: Callable[[str], None] = lambda _: None,
     ) -> None:
-        super().__init__(recorded)
-        self.targets = {_address(one): one for one in targets(groups).values()}
-        self.previous, self.warn = previous, warn
-
-    def _observe(self, address: str) -> Observed:
-        target = self.targets.get(address)
-        wanted = resource_of(target) if target else None
-        if target is None or wanted is None:
-            return None  # those that left the stack file stay in their databases
-        made = self._was_made(target.address)
-        primary = find_primary(target)
-        if primary is None and is_following(target):
-            return Present(wanted.values)
-        if primary is None:
-            return Unknown(f"{target.address} has no primary that answers") if made else None
-        try:
-            return Present(dict(self._seen(target, primary)))
-        except ClientError as error:
-            return Unknown(error.message) if self._was_made(address) else None
+        super().__init__(map(resource_of, targets(groups).values()), recorded, previous)
+        self.warn = warn
 
     def _seen(self, target: Target, primary: str) -> Iterable[tuple[str, Value]]:
         with connected(target, primary, self.previous) as server:
@@ -152,7 +123,7 @@ class ExtensionsProvider(ClusterProvider):
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Create missing extensions and update old ones, in the databases that changed."""
-        target = self.targets[resource.address]
+        target: Target = self.wanted[resource.address].body
         if is_following(target):
             return
         for name, wanted in _wanted(target).items():

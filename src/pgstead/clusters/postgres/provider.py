@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from abc import abstractmethod
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -415,6 +416,40 @@ class PostgresProvider(ClusterProvider):
         with Pause(server) as pooler:
             pooler.begin_after_transactions()
             self.platform.restart(machine, service)
+
+
+class PrimaryProvider(ClusterProvider):
+    """The base for resources that are read from a primary; the `body` of each is its `Target`."""
+
+    def __init__(
+        self,
+        wanted: Iterable[Resource | None],
+        recorded: Mapping[str, Recorded],
+        previous: Previous,
+    ) -> None:
+        super().__init__(recorded)
+        self.wanted = {resource.address: resource for resource in wanted if resource}
+        self.previous = previous
+
+    def _observe(self, address: str) -> Observed:
+        wanted = self.wanted.get(address)
+        if wanted is None:
+            return None  # what has left the stack file stays in its databases
+        target: Target = wanted.body
+        primary = find_primary(target)
+        if primary is None and is_following(target):
+            return Present(wanted.values)
+        if primary is None:
+            made = self._was_made(target.address)
+            return Unknown(f"{target.address} has no primary that answers") if made else None
+        try:
+            return Present(dict(self._seen(target, primary)))
+        except ClientError as error:
+            return Unknown(error.message) if self._was_made(address) else None
+
+    @abstractmethod
+    def _seen(self, target: Target, primary: str) -> Iterable[tuple[str, Value]]:
+        """The values of its attributes on that machine. Raises `ClientError`."""
 
 
 def earlier_passwords(target: Target, previous: Previous, role: str) -> tuple[str, ...]:
