@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from rich.console import Console
 from rich.status import Status
@@ -77,7 +77,7 @@ def _in_a_line(verdict: Verdict) -> str:
 def listed(faults: Sequence[Listed], form: Format) -> None:
     """Print the faults, and why some are not possible."""
     if form is Format.JSON:
-        print_json([{"name": f.name, "title": f.title, "refused": f.refused} for f in faults])
+        print_json([asdict(fault) for fault in faults])
         return
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("fault", no_wrap=True)

@@ -31,7 +31,7 @@ from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import STANDBY_CLUSTER, is_following
-from pgstead.parallel import together
+from pgstead.parallel import for_each, together
 from pgstead.platforms.base import Platform
 from pgstead.reach.work import Counters
 from pgstead.waiting import wait
@@ -438,7 +438,7 @@ class PatroniSite:
         self._leader[:] = filter(None, [machine])
         status = status_of(self.scope.members[machine]) if machine else None
         names = self.scope.members if everyone else self._leader
-        found = together(self._server, {name: name for name in names})
+        found = for_each(self._server, names)
         servers = {name: one for name, one in found.items() if one}
         if asked is None:
             return Seen(servers=servers)

@@ -22,7 +22,7 @@ from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import PatroniMember
 from pgstead.modules.backups.pgbackrest import PROGRAM_SETTINGS, SERVICE
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
 
@@ -48,9 +48,9 @@ def found(
 
     `answers` are the members' statuses, by machine.
     """
-    down = {name: name for name, one in answers.items() if one and not serves_well(one)}
-    backed = {name: name for name in down if has_backups(machines[name])}
-    full = together(partial(is_full, platform), backed)
+    down = [name for name, one in answers.items() if one and not serves_well(one)]
+    backed = [name for name in down if has_backups(machines[name])]
+    full = for_each(partial(is_full, platform), backed)
     return tuple(name for name in scope.members if full.get(name))
 
 

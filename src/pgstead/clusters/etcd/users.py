@@ -29,7 +29,7 @@ from pgstead.membership import ROOT, EtcdAccess, EtcdMember, EtcdUser, TlsClient
 from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Platform
 from pgstead.reach.base import Reach
-from pgstead.waiting import LONGEST, SHORTEST
+from pgstead.waiting import LONGEST, SHORTEST, wait
 
 KIND = "etcd"
 AUTHENTICATION = "authentication"
@@ -195,15 +195,12 @@ class EtcdProvider(ClusterProvider):
 def _converge_patiently(cluster: EtcdCluster, access: EtcdAccess, previous: Previous) -> None:
     """Hashing passwords can keep etcd on a small machine from answering in time."""
 
-    def is_done(reasons: list[str]) -> bool:
-        try:
-            converge(cluster, access, previous)
-        except Unreachable as error:
-            reasons[:] = [error.message]
-            return False
+    def is_done() -> bool:
+        converge(cluster, access, previous)
         return True
 
-    insist(is_done, HEALTHY_SECONDS, f"etcd cluster {cluster.name} to take its users", (1.0, 5.0))
+    what = f"etcd cluster {cluster.name} to take its users"
+    wait(is_done, deadline=HEALTHY_SECONDS, what=what, interval=(1.0, 5.0), despite=Unreachable)
 
 
 def _denied(admin: str, access: EtcdAccess, why: str) -> Iterator[tuple[str, Value | Unknown]]:

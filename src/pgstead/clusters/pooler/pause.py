@@ -26,7 +26,7 @@ from pgstead.clusters.patroni.view import serving_leader
 from pgstead.clusters.postgres.transactions import Awaited, Connect, wait_for_transactions
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import LoadBalancer, StandaloneServer
-from pgstead.parallel import together
+from pgstead.parallel import for_each, together
 from pgstead.waiting import latest, pause, wait
 
 DRAIN_SECONDS = 2.0
@@ -152,7 +152,7 @@ class Pause:
             before, what = self._routes[name], f"{name} to find the leader"
             wait(is_routed, deadline=ROUTE_SECONDS, what=what, interval=_QUICKLY)
 
-        together(wait_routed, {name: name for name in target.poolers})
+        for_each(wait_routed, target.poolers)
 
 
 @contextmanager

@@ -43,7 +43,7 @@ from pgstead.engine.resource import (
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange, of_version
 from pgstead.membership import PatroniMember, PostgresAccess, StandaloneServer
-from pgstead.parallel import together
+from pgstead.parallel import for_each, together
 from pgstead.platforms.base import Digest, Platform
 from pgstead.spec.parameters.known import may_need_restart
 from pgstead.waiting import latest, wait
@@ -222,7 +222,7 @@ class PostgresProvider(ClusterProvider):
         # A standalone server that has just answered exists, whether it is recorded or not.
         alone = target.scope is None
         there = target.servers if alone else those_made(target.servers, self.recorded)
-        looked = together(partial(self._look, target, primary), {m: m for m in {primary, *there}})
+        looked = for_each(partial(self._look, target, primary), {primary, *there})
         found = looked[primary]
         if isinstance(found, Denied):
             return self._locked(target, found)
@@ -243,9 +243,7 @@ class PostgresProvider(ClusterProvider):
     def _following(self, target: Target, given: Mapping[str, object] | None) -> Observed:
         """Only the settings of a cluster that follows: its content is the other site's."""
         there = those_made(target.servers, self.recorded)
-        seen = together(
-            partial(self._look, target, ""), {m: m for m in target.servers if m in there}
-        )
+        seen = for_each(partial(self._look, target, ""), (m for m in target.servers if m in there))
         values: dict[str, Value | Unknown] = {**resource_of(target, self.digest).values}
         values |= _settings(target, seen, given, self._own(target))
         labels = {key: content.label(key) for key in values if content.is_guc(key)}
@@ -467,7 +465,7 @@ def shut_out(target: Target, previous: Previous) -> Denied | None:
         except ClientError as error:
             return error if isinstance(error, Denied) else None
 
-    said = together(refusal, {name: name for name in target.servers})
+    said = for_each(refusal, target.servers)
     return next((error for error in said.values() if error is not None), None)
 
 
@@ -549,7 +547,7 @@ def disagreements(
         return None
 
     found: dict[str, list[str]] = {}
-    for machine, seen in together(look, {name: name for name in target.servers}).items():
+    for machine, seen in for_each(look, target.servers).items():
         if seen is None:
             continue
         wanted = {**target.parameters, **target.own_parameters.get(machine, {})}

@@ -17,7 +17,7 @@ from pgstead.clusters.promotion import Site
 from pgstead.clusters.source import server as source_server
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, Refused
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.spec.source_url import SourceUrl
 from pgstead.waiting import wait
 
@@ -67,7 +67,7 @@ class Shutdown:
     @classmethod
     def planned(cls, here: Site, system: int, url: SourceUrl, slot: str) -> Shutdown:
         """Changes nothing. Raises `ClientError` if pgstead cannot stop the source, or `Refused`."""
-        answers = together(partial(_look, url, slot), {host: host for host in url.hosts})
+        answers = for_each(partial(_look, url, slot), url.hosts)
         found = cls(here, system, url, slot, {host: one for host, one in answers.items() if one})
         for host, one in found.servers.items():
             found.check(host, one)
@@ -177,7 +177,7 @@ class Shutdown:
                     )
                 _stop(server, host)
 
-        together(stop, {host: host for host in hosts})
+        for_each(stop, hosts)
 
 
 def _look(url: SourceUrl, slot: str, host: str) -> Running | None:

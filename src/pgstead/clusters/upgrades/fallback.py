@@ -18,7 +18,7 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.errors import PgsteadError
 from pgstead.modules.parts.scripts import call
 from pgstead.modules.upgrades import SERVICE
-from pgstead.parallel import together
+from pgstead.parallel import for_each
 from pgstead.platforms.base import Platform
 
 
@@ -101,7 +101,7 @@ def look(platform: Platform, members: Iterable[str]) -> Following | None:
             return json.loads(platform.reach(machine).run(call(SERVICE, "look"), timeout=20).stdout)
         return {}
 
-    return _judged(together(ask, {one: one for one in members}))
+    return _judged(for_each(ask, members))
 
 
 def _judged(answers: Mapping[str, Mapping[str, Any]]) -> Following | None:

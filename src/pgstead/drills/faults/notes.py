@@ -67,7 +67,8 @@ class Notes:
         words = [to_words(one) for one in undos]
         try:
             if undos:
-                _replace(self.path, json.dumps(words, indent=1) + "\n")
+                self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                write_durably(self.path, json.dumps(words, indent=1) + "\n", only_writer=True)
             else:
                 self.path.unlink(missing_ok=True)
         except OSError as error:
@@ -99,9 +100,3 @@ def bring_back(platform: Platform, path: Path, *, leaving: bool = False) -> tupl
         notes.remove([undo])
     notes.remove(undos)
     return tuple(undo.words for undo in done)
-
-
-def _replace(path: Path, text: str) -> None:
-    """Write the file completely or not at all; it is on disk when this returns."""
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_durably(path, text, only_writer=True)

@@ -355,7 +355,7 @@ def _start_all(session: Session, cluster: EtcdCluster) -> None:
     """All at once: etcd does not serve before most of its members are there."""
     for_each(lambda machine: start_servers(session, machine, *_services(session)), cluster.members)
     client = cluster.client()
-    places = [(member.address, member.client_port) for member in cluster.members.values()]
+    places = cluster.places.values()
     wait(
         lambda: all(client.health(*place).serves for place in places),
         deadline=SERVES,
