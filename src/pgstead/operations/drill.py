@@ -331,13 +331,7 @@ def _setup(
 
     def settled() -> DrilledCluster:
         session.check_held()
-        wait(
-            lambda: not trouble(),
-            deadline=patience,
-            what="the cluster to be healthy before the next round",
-            error=trouble,
-            sleep=stop.pause,
-        )
+        _await_health("the cluster", trouble, patience, stop)
         try:
             agents.prepare(stop.pause)
         except NotReady as error:
@@ -394,9 +388,7 @@ def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[
         return "; ".join(f"{one.stack.name}: {why}" for one in both if (why := _trouble(one)))
 
     def settled() -> DrilledCluster:
-        what = "both sites to be healthy before the next round"
-        deadline = wanted.patience
-        wait(lambda: not trouble(), deadline=deadline, what=what, error=trouble, sleep=stop.pause)
+        _await_health("both sites", trouble, wanted.patience, stop)
         return _cluster(first.session)
 
     def promote(one: Pair) -> None:
@@ -431,6 +423,11 @@ def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[
         patience=wanted.patience,
     )
     return setup, sites.site_swap(second.here.name, lambda: promote(second), lambda: promote(first))
+
+
+def _await_health(subject: str, trouble: Callable[[], str], patience: float, stop: Stop) -> None:
+    what = f"{subject} to be healthy before the next round"
+    wait(lambda: not trouble(), deadline=patience, what=what, error=trouble, sleep=stop.pause)
 
 
 def _trouble(session: Session) -> str:
@@ -501,16 +498,14 @@ def _with_direct(
     """
     uris, aliases, style = [], {}, DIRECT_TIMEOUT if frozen else DIRECT
     for site in sessions:
-        found, scope = (
-            connections(site, direct=True)[Target.PRIMARY],
-            scope_of(group(site.machines)),
-        )
+        groups = group(site.machines)
+        found, scope = connections(site, direct=True)[Target.PRIMARY], scope_of(groups)
         first = scope.members[leader].address if leader else None
         for place in sorted(found.endpoint.hosts, key=lambda one: one[0] != first):
             one = replace(found, endpoint=replace(found.endpoint, hosts=[place]))
             uri = connection_string(one, Driver.LIBPQ, with_password=False)
             uris.append(uri + APPLICATION + _as_stated(scope))
-            if balancers(group(site.machines)):
+            if balancers(groups):
                 aliases[place[0]] = site.facts.peer_address(place[0])
         if seconds := dict(found.endpoint.options).get("connect_timeout"):
             style = replace(style, connect_timeout=float(seconds) or None)
