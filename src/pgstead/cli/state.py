@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, PassphraseFile, StackFile, Yes
-from pgstead.cli.terminal import confirm, out
+from pgstead.cli.terminal import confirm, out, warn
 
 commands = typer.Typer(help="Export, import, re-encrypt or unlock a stack's state.")
 
@@ -23,8 +23,9 @@ def export(
     """Export the state, with keys and passwords, to an encrypted file."""
     from pgstead.operations.state.transfer import export as run  # noqa: PLC0415 - start-up time
 
-    run(file, target, passphrase_file)
-    out().print(f"Exported to {target}. Store the passphrase somewhere else.")
+    warn(warnings := run(file, target, passphrase_file))
+    secret = "a copy of the key" if warnings else "the passphrase"
+    out().print(f"Exported to {target}. Store {secret} somewhere else.")
 
 
 @commands.command("import")

@@ -25,11 +25,15 @@ from pgstead.operations.session import open_session
 from pgstead.operations.state.location import Machines, open_stack_state
 
 
-def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
-    """Write the state, with all keys and passwords, to `target`, encrypted. Raises `StateError`."""
+def export(file: Path, target: Path, passphrase_file: Path | None) -> tuple[str, ...]:
+    """Write the state, with all keys and passwords, to `target`, encrypted; returns warnings."""
     with open_session(file, command="state export") as session:
+        if not session.state.materials():  # a destroyed stack keeps them for its data
+            session.must_exist()
         passphrase = read_passphrase(passphrase_file)
         export_state(session.state, target, passphrase=passphrase, journal=True)
+        key = f"the stack's key in {Vault(session.state).keys.described}"
+        return () if passphrase else (f"no passphrase was given, so only {key} opens {target}",)
 
 
 def restore(file: Path, source: Path, passphrase_file: Path | None, *, force: bool) -> Imported:
