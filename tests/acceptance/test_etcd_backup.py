@@ -14,7 +14,7 @@ import yaml
 from pgstead.clients.etcd import EtcdClient, EtcdError, alarms, encoded
 from support.backups import backed_up
 from support.debian import programs
-from support.members import kill, mains, members
+from support.members import kill, mains, members, opened
 from support.s3 import answering
 from support.stack import Stack, stack_in
 
@@ -98,6 +98,9 @@ def test_a_deleted_key_comes_back_and_users_log_in(stack: Stack) -> None:
     put(app(stack), "/app/kept", "as it was")
     (found,) = stack.json("backup", str(stack.file))
     assert found["taken"][-1]["revision"] >= 2
+    with opened(stack) as library:
+        (listed,) = library.etcd_snapshots()
+    assert listed.taken[-1].revision == found["taken"][-1]["revision"]
     moment = datetime.now(UTC).isoformat()
     app(stack).delete_prefix("/app/")
     put(app(stack), "/app/later", "is lost")

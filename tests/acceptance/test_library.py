@@ -1,12 +1,8 @@
 """The library's methods do their work on real servers. Its page's examples cover the others."""
 
-import os
 import re
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
-from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -14,19 +10,13 @@ import pytest
 import pgstead
 from support.backups import execute
 from support.imports import LEFT_IN_SOURCE, NEEDS_SERVERS, NEW, OLD, empty_sides, sql
-from support.members import eventually
+from support.members import eventually, opened
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(1200), NEEDS_SERVERS]
 
 ROWS = "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS id"
 COUNT = "SELECT count(*) FROM kept"
-
-
-@contextmanager
-def opened(stack: Stack) -> Iterator[pgstead.Stack]:
-    with patch.dict(os.environ, HOME=str(stack.folder / "home")):
-        yield pgstead.open(stack.file)
 
 
 def write(stack: Stack, version: int) -> None:

@@ -19,6 +19,7 @@ import psutil
 import psycopg
 from cryptography import x509
 
+import pgstead
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import PatroniClient
@@ -113,6 +114,13 @@ def session_of(stack: Stack) -> Iterator[Session]:
         open_session(stack.file) as session,
     ):
         yield session
+
+
+@contextmanager
+def opened(stack: Stack) -> Iterator[pgstead.Stack]:
+    """The stack as a program sees it."""
+    with patch.dict(os.environ, HOME=str(stack.folder / "home")):
+        yield pgstead.open(stack.file)
 
 
 def members(stack: Stack) -> Members:

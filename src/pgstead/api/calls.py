@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import re
 import signal
 import threading
@@ -12,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import wraps
+from pathlib import Path
 from typing import Any, ParamSpec, TypeVar, cast
 
 from pydantic import ConfigDict, TypeAdapter, ValidationError
@@ -40,6 +42,7 @@ _ARGUMENTS = {
     "database": "databases",
     "fault": "faults",
     "from": "from_repository",
+    "output": "folder",
     "yes_really": "allow_production",
 }
 """The arguments that are not named as the option of their command."""
@@ -144,6 +147,13 @@ def _signals_interrupt() -> Iterator[None]:
                 signal.signal(number, signal.SIG_DFL)
         if received:
             signal.raise_signal(received[0])
+
+
+def path_of(path: str | Path) -> Path:
+    """With `~` expanded, which the shell does for a command."""
+    if "\0" in str(path):
+        raise SpecError(f"{str(path)!r} is no path: it contains a null character")
+    return Path(os.path.expanduser(path))  # noqa: PTH111 - never raises
 
 
 def seconds_of(duration: Duration) -> float:

@@ -20,6 +20,7 @@ from pgstead.api.calls import (
     Moment,
     accepted,
     client_limits,
+    path_of,
     public,
     say,
     seconds_of,
@@ -31,6 +32,7 @@ from pgstead.api.calls import (
 from pgstead.api.results import Plan, Status, plan_of, status_of
 from pgstead.clients.http import keeping_connections
 from pgstead.clusters.backups.catalog import Backups
+from pgstead.clusters.backups.etcd_snapshots import Snapshots
 from pgstead.clusters.inspection.activity import Activity
 from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables
@@ -96,7 +98,7 @@ class Stack:
 
     @public
     def __init__(self, file: str | Path = "pgstead.yaml") -> None:
-        self._file = Path(file).absolute()
+        self._file = path_of(file).absolute()
         self._name = spec.load(self._file).name
 
     @property
@@ -206,7 +208,7 @@ class Stack:
     ) -> certificate.Issued:
         """Write a key and a client certificate with which a role logs in."""
         return certificate.for_role(
-            self.file, role, Path(folder), days=days, database=database, overwrite=overwrite
+            self.file, role, path_of(folder), days=days, database=database, overwrite=overwrite
         )
 
     @public
@@ -535,7 +537,7 @@ class Stack:
     @public
     def export_state(self, file: str | Path, *, passphrase_file: str | Path | None = None) -> None:
         """Write the state, with its keys and passwords, to an encrypted file."""
-        transfer.export(self.file, Path(file), _path(passphrase_file))
+        warn(transfer.export(self.file, path_of(file), _path(passphrase_file)))
 
     # Upgrade
 
@@ -637,6 +639,11 @@ class Stack:
         return accepted(etcd_recovery.recover(self.file, accept=accept, say=say))
 
     @public
+    def etcd_snapshots(self) -> tuple[Snapshots, ...]:
+        """The snapshots of each standalone etcd, in each repository."""
+        return tuple(listed for listed in take.backups(self.file) if isinstance(listed, Snapshots))
+
+    @public
     def restore_etcd(
         self,
         *,
@@ -661,7 +668,7 @@ def open(file: str | Path = "pgstead.yaml") -> Stack:  # noqa: A001 - as `tarfil
 
 
 def _path(file: str | Path | None) -> Path | None:
-    return None if file is None else Path(file)
+    return None if file is None else path_of(file)
 
 
 def _url(source: str | None) -> str | None:

@@ -96,6 +96,7 @@ def test_a_missing_or_broken_file_is_named(tmp_path: Path, content: str | bytes 
     ("call", "message"),
     [
         (lambda _: pgstead.open(None), "`file` cannot be this NoneType"),
+        (lambda stack: stack.certificate("ada", "a\0b"), "contains a null character"),
         (lambda stack: stack.destroy(delete_data="no"), "`delete_data` cannot be this str"),
         (lambda stack: stack.up(recreate="etcd.shop"), "`recreate` cannot be this str"),
         (lambda stack: stack.up("plan.json"), "`plan` cannot be this str"),
@@ -121,6 +122,28 @@ def test_a_wrong_argument_is_named(
 ) -> None:
     with pytest.raises(pgstead.SpecError, match=message):
         call(stack)
+
+
+def test_a_path_may_begin_at_home(stack: pgstead.Stack) -> None:
+    assert pgstead.open("~/pgstead.yaml").file == stack.file
+    stack.up()
+    Path("passphrase").write_text("long enough")
+    stack.export_state("~/export", passphrase_file="~/passphrase")
+    assert "scrypt" in Path("export").read_text()
+
+
+def test_an_export_that_would_not_replace_a_lost_state_is_reported(
+    stack: pgstead.Stack, caplog: pytest.LogCaptureFixture
+) -> None:
+    Path("passphrase").write_text("long enough")
+    with pytest.raises(pgstead.StateError, match="is not up"):
+        stack.export_state("empty", passphrase_file="passphrase")
+    stack.up()
+    stack.export_state("whole", passphrase_file="passphrase")
+    assert "no passphrase" not in caplog.text
+    stack.export_state("bound")
+    (key,) = Path.cwd().glob(".config/pgstead/keys/*.key")
+    assert f"only the stack's key in {key} opens bound" in caplog.text
 
 
 def test_every_driver_can_be_named() -> None:
