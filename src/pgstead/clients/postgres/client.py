@@ -22,7 +22,11 @@ connect = PostgresClient.connect
 
 
 def connect_with_any(
-    login: Login, earlier: Collection[str], *, seconds: int = CONNECT_SECONDS
+    login: Login,
+    earlier: Collection[str],
+    *,
+    seconds: int = CONNECT_SECONDS,
+    as_wal_sender: bool = False,
 ) -> AbstractContextManager[PostgresClient]:
     """Connect to a server that may still have one of the `earlier` passwords."""
 
@@ -32,7 +36,8 @@ def connect_with_any(
         return False
 
     *others, last = dict.fromkeys((login.password, *earlier))
-    return connect(replace(login, password=next(filter(accepted, others), last)), seconds=seconds)
+    password = next(filter(accepted, others), last)
+    return connect(replace(login, password=password), seconds=seconds, as_wal_sender=as_wal_sender)
 
 
 def answers(login: Login) -> bool:

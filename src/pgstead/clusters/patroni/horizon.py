@@ -11,10 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
-from pgstead.clients.postgres import connect
 from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope
-from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import ClientError, NotReady
@@ -46,7 +44,7 @@ def catalog_kept(scope: PatroniScope, standbys: Mapping[str, PatroniMember]) -> 
         for member in standbys.values() if owners else ():
             with suppress(ClientError):
                 server = sessions.enter_context(
-                    connect(superuser_login(member), as_wal_sender=True)
+                    slots.as_superuser(scope, member, as_wal_sender=True)
                 )
                 server.keep_catalog([horizon for some in found.values() for horizon in some])
         yield

@@ -370,9 +370,9 @@ def drop(scope: PatroniScope, name: str) -> None:
 
 
 def as_superuser(
-    scope: PatroniScope, member: PatroniMember
+    scope: PatroniScope, member: PatroniMember, *, as_wal_sender: bool = False
 ) -> AbstractContextManager[PostgresClient]:
     """A session with a member's PostgreSQL, by the superuser's password or its former one."""
     login = superuser_login(member)
     earlier = scope.previous(f"{scope.postgres_address}/{password_key(login.user)}")
-    return connect_with_any(login, earlier)
+    return connect_with_any(login, earlier, as_wal_sender=as_wal_sender)
