@@ -144,13 +144,19 @@ class Lab:
 
     def plan(self) -> dict[str, dict[str, Any]]:
         """What is pending, once all can be seen: a host that is busy may be late to answer."""
+        unseen: list[str] = []
 
         def seen() -> dict[str, dict[str, Any]] | None:
             found = self.stack.plan()
-            unseen = [one for one in found.values() if one["action"] == "unknown"]
+            unseen[:] = (
+                f"{address}: {change['reasons']}"
+                for address, change in found.items()
+                if change["action"] == "unknown"
+            )
             return None if unseen else found
 
-        return wait(seen, deadline=LATE, what="a plan that knows everything")
+        what = "a plan that knows everything"
+        return wait(seen, deadline=LATE, what=what, error=lambda: "; ".join(unseen))
 
     def roles(self) -> dict[str, str]:
         """The Patroni members' roles, once all is as it should be."""
