@@ -11,11 +11,10 @@ from pathlib import Path
 
 from pgstead.agent.backups.repository_names import backups_title
 from pgstead.clusters.backups import calls
-from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
-from pgstead.engine.resource import Data, Observed, Provider, Resource, Steps
+from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource, Steps
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
@@ -209,22 +208,34 @@ def _providers(session: Session) -> Mapping[str, Provider]:
     if (fake := platforms.fake(platform)) is not None:
         return fake
     machines = MachineProvider(platform, (), session.materials.digest, recorded={})
-    inside = _Inside(recorded={})
+    inside = _Inside()
     kinds = ("etcd", "patroni", "postgres", "extensions", "pooler")
     return {"machine": machines, **dict.fromkeys(kinds, inside)}
 
 
-class _Inside(ClusterProvider):
+class _Inside:
     """Resources inside machines: they are removed with them, so there is nothing to do."""
 
-    def _observe(self, address: str) -> Observed:
+    def observe(self, targets: Mapping[str, Resource | Recorded]) -> Mapping[str, Observed]:
         """Nothing: it cannot exist without its machines."""
-        del address
-        return None
+        return dict.fromkeys(targets)
+
+    def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
+        """Never called while a stack is removed."""
+        raise NotImplementedError(resource.address, recorded)
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Never called while a stack is removed."""
         raise NotImplementedError(resource.address, changed)
+
+    def replace(self, resource: Resource, recorded: Recorded) -> Steps:
+        """Never called while a stack is removed."""
+        raise NotImplementedError(resource.address, recorded)
+
+    def delete(self, recorded: Recorded, *, data: Data) -> Steps:
+        """Do nothing: it is removed with its machines."""
+        del recorded, data
+        yield from ()
 
 
 def _all_at_once(plan: Plan) -> Plan:
