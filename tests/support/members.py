@@ -119,7 +119,7 @@ def session_of(stack: Stack) -> Iterator[Session]:
 @contextmanager
 def opened(stack: Stack) -> Iterator[pgstead.Stack]:
     """The stack as a program sees it."""
-    with patch.dict(os.environ, HOME=str(stack.folder / "home")):
+    with patch.dict(os.environ, stack.environment, HOME=str(stack.folder / "home")):
         yield pgstead.open(stack.file)
 
 

@@ -14,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 from support.hosts.lab import Host, Lab
 from support.hosts.stacks import SPARE, host_of, hosts_of, leader_and_host
 from support.ledger import writing
-from support.members import eventually
+from support.members import eventually, opened
 from support.renewing import renewing
 from support.stack import Stack
 from support.stack_edits import edit, require
@@ -85,10 +85,10 @@ def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stac
     leader, host = leader_and_host(lab, stack)
     file, name, before = str(stack.file), host.name, switchovers(host)
     mine = [f"{kind}-{leader[-1]}" for kind in ("etcd", "postgres", "load-balancer")]
-    with writing(stack.dsn()) as ledger:
-        for _ in range(2):  # a repeated command changes nothing
-            stack.run("maintenance", file, name, "--yes", "--drain", "1")
-        assert switchovers(host) == before + 1
+    with writing(stack.dsn()) as ledger, opened(stack) as library:
+        assert set(library.begin_maintenance(name, drain=1)) == set(mine)
+        stack.run("maintenance", file, name, "--yes", "--drain", "1")
+        assert switchovers(host) == before + 1, "beginning it again changes nothing"
         successor = stack.leader()
         host.power_off()
         ledger.goes_on(180, rows=10)
@@ -101,7 +101,7 @@ def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stac
         assert "in maintenance" in stack.run("up", file, "--yes", code=1).stderr
         assert "in maintenance" in stack.run("start", file, leader, code=1).stderr
         assert states(stack, mine) == ["in maintenance"] * 3
-        stack.run("maintenance", file, name, "--end")
+        assert set(library.end_maintenance(name)) == set(mine)
         ledger.goes_on(180, rows=10)
     assert stack.leader() == successor != leader
     assert stack.status(code=0)["whole"]
