@@ -32,11 +32,15 @@ def new_clusters(session: Session, plan: Plan) -> set[str]:
 
 
 def with_restarts(session: Session, plan: Plan) -> Plan:
-    """The plan to show: the restarts are a change of their Patroni cluster."""
+    """The plan to show: the restarts are a change of their Patroni cluster.
+
+    They also take place while its other changes are postponed.
+    """
+    idle = (Action.NONE, Action.UNKNOWN, Action.LEAVE)
     reasons = {scope.address: (_RESTARTS,) for scope in _scopes(session, plan)}
     changes = (
         replace(change, action=Action.UPDATE)
-        if change.address in reasons and change.action in (Action.NONE, Action.UNKNOWN)
+        if change.address in reasons and change.action in idle
         else change
         for change in plan.changes
     )
