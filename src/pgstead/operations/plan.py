@@ -15,6 +15,7 @@ from pgstead.clusters.groups import user_key
 from pgstead.clusters.losses import Loss, losses
 from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
+from pgstead.engine.lost import cluster_of
 from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
 from pgstead.machine import Machine, OnChange
@@ -33,6 +34,7 @@ from pgstead.operations.session import Session, archives
 from pgstead.operations.sites import differences, discovery, source
 from pgstead.platforms.base import CountsRequests, HasStackFolder
 from pgstead.platforms.guests import roles
+from pgstead.spec.nearest import suggestion
 
 FORMAT = "pgstead-plan-1"
 
@@ -68,6 +70,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     source.check(session)
     _check_replication(session)
     made = make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
+    known = {name for each in desired for name in (each.address, cluster_of(each)) if name}
+    for address in sorted(set(recreate) - known):
+        session.warn(f"the stack has no {address} to recreate{suggestion(address, known)}")
     changes_servers = bool(made.pending and session.state.recorded())
     made = leave_out(client_impact.with_restarts(session, made) if changes_servers else made)
     modules = session.blueprint.variables.values()

@@ -83,6 +83,14 @@ def test_only_a_current_plan_of_this_stack_is_applied(stack: pgstead.Stack) -> N
     assert stack.history() == ()
 
 
+def test_a_misspelt_address_to_recreate_is_reported(stack: pgstead.Stack) -> None:
+    stack.up()
+    plan = stack.plan(recreate=["etcd.shop", "patroni.shop", "machine.etcd-1", "etdc.shop"])
+    assert [warning for warning in plan.warnings if "recreate" in warning] == [
+        "the stack has no etdc.shop to recreate; did you mean etcd.shop?"
+    ]
+
+
 @pytest.mark.parametrize("content", [None, "", "name: [", "name: shop\nclustre: {}", b"\xff\x00"])
 def test_a_missing_or_broken_file_is_named(tmp_path: Path, content: str | bytes | None) -> None:
     file = tmp_path / "broken.yaml"
