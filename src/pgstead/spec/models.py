@@ -124,6 +124,13 @@ def _tuples(value: Any) -> Any:
     return value
 
 
+def same_as(model: type[Model], name: str, **limits: Any) -> Any:
+    """A field with the default and the description of that model's field, but its own `limits`."""
+    field = model.model_fields[name]
+    default: dict[str, Any] = {"default": field.default, "default_factory": field.default_factory}
+    return Field(**default, description=field.description, **limits)
+
+
 class Problems(ValueError):
     """What a model's own rules found: the path of each field below the model, and the words."""
 

@@ -6,7 +6,8 @@ from typing import ClassVar, Literal
 
 from pydantic import Field, model_validator
 
-from pgstead.spec.models import Line, Location, Model, Network, Problems
+from pgstead.spec.libvirt import LibvirtPlatform
+from pgstead.spec.models import Line, Location, Model, Network, Problems, same_as
 from pgstead.spec.postgresql_mirror import Mirrored
 from pgstead.spec.virtual import AddressRange, FirstUser
 
@@ -116,12 +117,8 @@ class OpenStackPlatform(Model):
         pattern=r"^[A-Za-z0-9_.-]{0,40}$",
         description="Prefix of machines' names in the cloud, for stacks that share a project.",
     )
-    admin: FirstUser = Field(
-        default_factory=FirstUser, description="First user of machines that have none of their own."
-    )
-    ssh_key: Location | None = Field(
-        None, description="Private SSH key that pgstead logs in with; by default it makes one."
-    )
+    admin: FirstUser = same_as(LibvirtPlatform, "admin")
+    ssh_key: Location | None = same_as(LibvirtPlatform, "ssh_key")
     build_deadline: int = Field(
         600,
         ge=10,
@@ -131,9 +128,7 @@ class OpenStackPlatform(Model):
             " interrupted run left unfinished for that long is deleted and created again."
         ),
     )
-    boot_deadline: int = Field(
-        300, ge=10, le=7200, description="Seconds to wait until a new machine can be reached."
-    )
+    boot_deadline: int = same_as(LibvirtPlatform, "boot_deadline", ge=10, le=7200)
     cloud_init_deadline: int = Field(
         900,
         ge=0,

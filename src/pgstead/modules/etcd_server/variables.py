@@ -10,12 +10,11 @@ from pgstead.modules.logs.fluentbit import EtcdFluentBit
 from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import AnyAddress, Blank, HostName, Many, problem
-from pgstead.spec import Line, Model, Secret
+from pgstead.spec import Line, Model, Secret, cluster
 from pgstead.spec.machines import Download
+from pgstead.spec.models import same_as
 from pgstead.timings.rules import LEAST_HEARTBEATS
 from pgstead.timings.table import meaning
-
-GIBIBYTE = 1024**3
 
 
 def _release(text: str | None) -> str | None:
@@ -40,11 +39,7 @@ class Etcd(Model):
             "How much history etcd keeps: a time span such as 1h, or a number of revisions."
         ),
     )
-    space_quota: int = Field(
-        default=8 * GIBIBYTE,
-        gt=0,
-        description="Maximum size of etcd's data, in bytes; beyond it, etcd refuses writes.",
-    )
+    space_quota: int = same_as(cluster.Etcd, "space_quota", gt=0)
     grpc_gateway_enabled: bool = Field(
         default=False,
         description=(

@@ -15,7 +15,8 @@ from pgstead.modules.parts.cloud import CloudServer, cloud
 from pgstead.modules.parts.interfaces import Interfaces, nics_of
 from pgstead.modules.parts.model import HostName, MaybeLine, problem, reveal
 from pgstead.spec import Model, Secret
-from pgstead.spec.machines import Chrony, NodeExporter
+from pgstead.spec.machines import Chrony, Machines, NodeExporter
+from pgstead.spec.models import same_as
 
 _NOT_OF_VIRTUAL_MACHINES = ("name", "ip", "ca", "chrony", "install_dependencies")
 _OF_A_WHOLE_SYSTEM = (
@@ -55,10 +56,7 @@ class SystemVariables(Model):
     node_exporter: NodeExporter = Field(
         default_factory=NodeExporter, description="The machine's metrics for Prometheus."
     )
-    install_dependencies: bool = Field(
-        default=True,
-        description="Whether to install packages; false for images that have everything.",
-    )
+    install_dependencies: bool = same_as(Machines, "install_dependencies")
 
 
 class DataDisk(Model):

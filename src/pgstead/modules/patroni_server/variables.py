@@ -17,12 +17,11 @@ from pgstead.modules.logs.fluentbit import PatroniFluentBit
 from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import AnyAddress, Many, MaybeLine, Network, problem
-from pgstead.spec import Line, Locale, Model, PostgresName, Problems, Secret, Version
+from pgstead.spec import Line, Locale, Model, PostgresName, Problems, Secret, Version, cluster
 from pgstead.spec.access import AccessRule
-from pgstead.spec.cluster import OWN_ROLES, Upgrade
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PackageSource, PatroniInstall, Watchdog
-from pgstead.spec.models import OwnPassword, RolePassword
+from pgstead.spec.models import OwnPassword, RolePassword, same_as
 from pgstead.spec.parameters.known import refusal
 from pgstead.spec.parameters.lists import as_meant
 from pgstead.spec.tuning import IF_NEW, MEANING, MembersTuning
@@ -141,13 +140,7 @@ class Postgres(Model):
         default={},
         description="More roles, by name. One that leaves the file stays on the servers.",
     )
-    extensions: Many[PostgresName] = Field(
-        default=(),
-        description=(
-            "Extensions to install on all members, e.g. [vector]; `databases` says where they are"
-            " created. Those of databases need not be repeated."
-        ),
-    )
+    extensions: Many[PostgresName] = same_as(cluster.Postgres, "extensions")
     databases: Databases = Field(
         default={},
         description=(
@@ -155,14 +148,8 @@ class Postgres(Model):
             " stays on the servers."
         ),
     )
-    slots: Slots = Field(
-        default={},
-        description=(
-            "Logical replication slots, by name, which are made and kept when the primary changes."
-            " They need wal_level: logical, which is then the default."
-        ),
-    )
-    upgrade: Upgrade = Field(default_factory=Upgrade, description="Upgrades to a higher `version`.")
+    slots: Slots = same_as(cluster.Postgres, "slots")
+    upgrade: cluster.Upgrade = same_as(cluster.Postgres, "upgrade")
     client: Client = Field(
         default_factory=Client, description="What `pgstead dsn` adds to connection strings."
     )
@@ -174,13 +161,7 @@ class Postgres(Model):
             " the first match counts."
         ),
     )
-    access: Many[AccessRule] = Field(
-        default=(),
-        description=(
-            "Who may connect, in place of allowed_networks; nobody else may. pgstead adds what"
-            " Patroni, the standbys and pgstead itself need."
-        ),
-    )
+    access: Many[AccessRule] = same_as(cluster.Postgres, "access")
     balancers: Many[AnyAddress] = Field(
         default=(),
         description="Addresses of the load balancers, whose clients `access` lets in as well.",
@@ -226,7 +207,7 @@ class Postgres(Model):
 
     @model_validator(mode="after")
     def _names_are_free(self) -> Self:
-        if found := tuple(refusals(self.roles, self.databases, (*OWN_ROLES, POOLER))):
+        if found := tuple(refusals(self.roles, self.databases, (*cluster.OWN_ROLES, POOLER))):
             raise Problems(found)
         name = self.application.role if self.application else None
         if name in self.roles and self.roles[name].generation > 1:
@@ -323,22 +304,11 @@ class Patroni(Model):
     watchdog_safety_margin: int = Field(
         default=-1, ge=-1, description=meaning("patroni.safety_margin")
     )
-    watchdog: Watchdog = Field(
-        default="softdog",
-        description=(
-            "Watchdog that resets a virtual machine whose Patroni hangs: the kernel's"
-            " softdog, a virtual device (i6300esb), or none (off)."
-        ),
-    )
+    watchdog: Watchdog = same_as(cluster.Postgres, "watchdog")
     watchdog_mode: WatchdogMode = Field(
         default="required", description=meaning("patroni.watchdog_mode")
     )
-    use_pg_rewind: bool = Field(
-        default=True,
-        description=(
-            "Whether a former primary catches up with pg_rewind instead of being copied again."
-        ),
-    )
+    use_pg_rewind: bool = same_as(cluster.Postgres, "use_pg_rewind")
     is_synchronous: bool = Field(default=True, description="Whether replication is synchronous.")
     synchronous_settings: Synchronous = Field(
         default_factory=Synchronous, description="Settings for is_synchronous: true."

@@ -12,9 +12,8 @@ from pgstead.modules.parts.certificates import YEAR
 from pgstead.modules.parts.containers import ContainerRegistry, Image, Runtime, require_encrypted
 from pgstead.modules.parts.guest import MachineVariables
 from pgstead.modules.parts.model import AnyAddress, Blank, HostName, Hours, Many, Network, problem
-from pgstead.spec import Line, Model, Port, Secret, VirtualIp
-from pgstead.spec.cluster import Metrics, Pooler
-from pgstead.spec.models import PoolerPassword
+from pgstead.spec import Line, Model, Port, Secret, VirtualIp, cluster
+from pgstead.spec.models import PoolerPassword, same_as
 from pgstead.spec.virtual import Address
 from pgstead.timings.settings import Balancer
 from pgstead.timings.table import LONGEST_IDLE, meaning, reads, seconds
@@ -95,17 +94,9 @@ class ReadOnly(Model):
 
     enabled: bool = Field(default=False, description="Whether it is served.")
     port: Port = Field(default=READ_ONLY_PORT, description="Port of the endpoint.")
-    fallback: Literal["none", "primary"] = Field(
-        default="none",
-        description=(
-            "Where sessions go while no standby is available: nowhere, or to the"
-            " primary, where they can write."
-        ),
-    )
-    maximum_lag: Line | None = Field(
-        default=None,
-        pattern=r"^\d+ ?([kMGT]?B)?$",
-        description="A standby that is further behind than this, e.g. 16MB, gets no sessions.",
+    fallback: Literal["none", "primary"] = same_as(cluster.ReadOnly, "fallback")
+    maximum_lag: Line | None = same_as(
+        cluster.ReadOnly, "maximum_lag", pattern=r"^\d+ ?([kMGT]?B)?$"
     )
 
 
@@ -123,7 +114,7 @@ class Statistics(Model):
     port: Port = Field(default=STATISTICS_PORT, description="Port of the page.")
 
 
-class MetricsWithPassword(Metrics):
+class MetricsWithPassword(cluster.Metrics):
     """Everything that Prometheus wants to know, for one password."""
 
     password: Secret = Field(description="The password of the user prometheus.")
@@ -226,7 +217,7 @@ class HAProxy(Model):
         return self
 
 
-class PoolerWithPassword(Pooler):
+class PoolerWithPassword(cluster.Pooler):
     """A connection pooler, PgBouncer, in front of HAProxy."""
 
     password: PoolerPassword = Field(

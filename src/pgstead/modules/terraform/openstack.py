@@ -10,7 +10,6 @@ from pydantic import Field, model_validator
 
 from pgstead.modules.etcd_server.machine import outputs_of_a_member
 from pgstead.modules.etcd_server.variables import (
-    GIBIBYTE,
     Authentication,
     Cluster,
     Etcd,
@@ -24,6 +23,7 @@ from pgstead.modules.parts.guest import DataDisk, SystemVariables
 from pgstead.modules.parts.model import HostName, Hours, Many, problem
 from pgstead.spec import Line
 from pgstead.spec.machines import Download
+from pgstead.spec.models import same_as
 
 ETCD_NAME = "etcd"
 """The default of `name` in both Terraform modules for etcd."""
@@ -90,26 +90,11 @@ class OpenstackEtcdServer(CloudServer, SystemVariables, DataDisk, Issuing):
         default="revision",
         description="Unit of etcd_auto_compaction_retention: time, or revisions.",
     )
-    etcd_auto_compaction_retention: Line | int = Field(
-        default="1000",
-        description=(
-            "How much history etcd keeps: a time span such as 1h, or a number of revisions."
-        ),
-    )
-    etcd_space_quota: int = Field(
-        default=8 * GIBIBYTE,
-        gt=0,
-        description="Maximum size of etcd's data, in bytes; beyond it, etcd refuses writes.",
-    )
-    is_initial_cluster: bool = Field(
-        default=True, description="Whether the cluster is created together with this member."
-    )
-    initial_cluster_token: Line = Field(
-        default="etcd-cluster", min_length=1, description="Unique token of the cluster."
-    )
-    initial_cluster: Many[InitialMember] = Field(
-        min_length=1, description="Members of the cluster when this member first starts."
-    )
+    etcd_auto_compaction_retention: Line | int = same_as(Etcd, "auto_compaction_retention")
+    etcd_space_quota: int = same_as(Etcd, "space_quota", gt=0)
+    is_initial_cluster: bool = same_as(Cluster, "is_initializing")
+    initial_cluster_token: Line = same_as(Cluster, "initial_token", min_length=1)
+    initial_cluster: Many[InitialMember] = same_as(Cluster, "initial_members", min_length=1)
     ca: AuthorityName | SigningAuthority = Field(
         description=(
             "Authority that signs the member's certificate: the name of one in"
