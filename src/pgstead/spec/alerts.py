@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, model_validator
 
 from pgstead.agent.common.urls import ESCAPES, Url, parse_url
-from pgstead.spec.models import Line, Model, Problems, Secret, one_or_many
+from pgstead.spec.models import Line, Model, Problems, Secret, checked_by, one_or_many
 
 
 def _command(value: str) -> str:
@@ -16,7 +16,7 @@ def _command(value: str) -> str:
     return value
 
 
-def _http_url(value: SecretStr, example: str) -> Url:
+def _http_url(value: SecretStr, example: str = "https://hooks.example.org/x") -> Url:
     text, wanted = value.get_secret_value(), f"must be an address such as {example}"
     refusal = ValueError(f"{wanted}; {ESCAPES}" if "@" in text else wanted)
     try:
@@ -26,11 +26,6 @@ def _http_url(value: SecretStr, example: str) -> Url:
     if url.scheme not in ("http", "https") or not url.host or not text.isascii() or " " in text:
         raise refusal
     return url
-
-
-def _address(value: SecretStr) -> SecretStr:
-    _http_url(value, "https://hooks.example.org/x")
-    return value
 
 
 def _alertmanager(value: SecretStr) -> SecretStr:
@@ -53,7 +48,7 @@ class Alerts(Model):
         description="A command for `sh`, which gets the text on standard input, e.g. "
         "mail -s pgstead dba@example.org. It runs on a PostgreSQL machine, as the user postgres.",
     )
-    webhook: Annotated[Secret, AfterValidator(_address)] | None = Field(
+    webhook: Annotated[Secret, checked_by(_http_url)] | None = Field(
         None,
         description="An address that gets the text by POST, as Slack, Mattermost and others take "
         "it. USER:PASSWORD@ before its host is sent as Basic authentication. Best as ${env:NAME} "
@@ -67,7 +62,7 @@ class Alerts(Model):
         description="The address of Prometheus's Alertmanager, or that of each server of its "
         "cluster, e.g. http://alertmanager.example.org:9093. It may have USER:PASSWORD@ too.",
     )
-    heartbeat: Annotated[Secret, AfterValidator(_address)] | None = Field(
+    heartbeat: Annotated[Secret, checked_by(_http_url)] | None = Field(
         None,
         description="An address of a watchdog service. It gets a GET about once a minute while the "
         "cluster has a leader. Best as ${env:NAME} or ${file:PATH}.",

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field
+from pydantic import Field
 
 from pgstead.agent.common.urls import parse_url
-from pgstead.spec.models import Line, Model, Port
+from pgstead.spec.models import Line, Model, Port, checked_by
 
 
 class TimeSource(Model):
@@ -54,15 +54,10 @@ class NodeExporter(Model):
     port: Port = Field(default=9100, description="Port that they are served on.")
 
 
-def _url(value: str) -> str:
-    parse_url(value)
-    return value
-
-
 class Download(Model):
     """An archive (.tar.gz) of programs, all in its one folder."""
 
-    url: Annotated[Line, Field(pattern=r"^https://\S+$"), AfterValidator(_url)] = Field(
+    url: Annotated[Line, Field(pattern=r"^https://\S+$"), checked_by(parse_url)] = Field(
         repr=False, description="Where the archive is."
     )
     sha256: str = Field(

@@ -6,7 +6,7 @@ import ipaddress
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_args
 
@@ -159,13 +159,34 @@ def matching(pattern: str, words: str) -> AfterValidator:
     return AfterValidator(check)
 
 
+def checked_by(check: Callable[[Any], object]) -> AfterValidator:
+    """A rule that `check` raises no `ValueError`; the value stays as it was written."""
+
+    def checked(value: Any) -> Any:
+        check(value)
+        return value
+
+    return AfterValidator(checked)
+
+
+def normalized_by(parse: Callable[[str], object], words: str) -> AfterValidator:
+    """A rule that gives a text the spelling of its parsed value, or refuses it with `words`."""
+
+    def normalized(value: str) -> str:
+        try:
+            return str(parse(value))
+        except ValueError:
+            raise ValueError(words) from None
+
+    return AfterValidator(normalized)
+
+
 def _secret(value: Any) -> Any:
     return SecretStr(value) if isinstance(value, str) else value
 
 
-def _password(check: Callable[[str], None], value: SecretStr) -> SecretStr:
-    check(value.get_secret_value())
-    return value
+def _password(check: Callable[[str], None]) -> AfterValidator:
+    return checked_by(lambda secret: check(secret.get_secret_value()))
 
 
 def _version_text(value: str) -> str:
@@ -290,16 +311,16 @@ Secret = Annotated[
 ]
 """Text that is never shown; plain text is accepted as well."""
 
-AnyPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_any))]
+AnyPassword = Annotated[Secret, _password(passwords.check_any)]
 """The password of a role of PostgreSQL."""
 
-RolePassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check))]
+RolePassword = Annotated[Secret, _password(passwords.check)]
 """That of a role that pgstead itself may log in as."""
 
-OwnPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_own))]
+OwnPassword = Annotated[Secret, _password(passwords.check_own)]
 """That of a role that the servers themselves log in as."""
 
-PoolerPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_pooler))]
+PoolerPassword = Annotated[Secret, _password(passwords.check_pooler)]
 """That of the role that a connection pooler logs in as."""
 
 Version = Annotated[

@@ -5,21 +5,15 @@ from __future__ import annotations
 import ipaddress
 from typing import Annotated
 
-from pydantic import AfterValidator, Field
+from pydantic import Field
 
-from pgstead.spec.models import Model, Text, matching
+from pgstead.spec.models import Model, Text, checked_by, matching, normalized_by
 
 _USER = matching(r"[a-z_][a-z0-9_-]{0,31}", "must be the name of a user")
+_ADDRESS = normalized_by(ipaddress.IPv4Address, "must be an IPv4 address such as 192.168.1.10")
 _NAME = matching(
     r"[A-Za-z0-9_.-]{1,64}", "must be 1 to 64 letters, digits, dots, hyphens and underscores"
 )
-
-
-def _address(value: str) -> str:
-    try:
-        return str(ipaddress.IPv4Address(value))
-    except ValueError:
-        raise ValueError("must be an IPv4 address such as 192.168.1.10") from None
 
 
 def span(value: str) -> tuple[ipaddress.IPv4Address, ipaddress.IPv4Address]:
@@ -34,14 +28,9 @@ def span(value: str) -> tuple[ipaddress.IPv4Address, ipaddress.IPv4Address]:
     return found
 
 
-def _range(value: str) -> str:
-    span(value)
-    return value
-
-
 Name = Annotated[Text, _NAME]
-Address = Annotated[Text, AfterValidator(_address)]
-AddressRange = Annotated[Text, AfterValidator(_range)]
+Address = Annotated[Text, _ADDRESS]
+AddressRange = Annotated[Text, checked_by(span)]
 """Two addresses, `a-b`: the first and the last one."""
 
 

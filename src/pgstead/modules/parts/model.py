@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from typing import Annotated, TypeVar
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
 from pgstead.spec import Line, Problems
-from pgstead.spec.models import matching
+from pgstead.spec.models import matching, normalized_by
 from pgstead.spec.virtual import Address
 
 Item = TypeVar("Item")
@@ -24,13 +23,6 @@ def reveal(secret: SecretStr | None) -> str:
 def problem(words: str, *path: str) -> Problems:
     """What a model's own rule found wrong with the variable at `path`, from the model down."""
     return Problems([(path, words)])
-
-
-def _any_address(text: str) -> str:
-    try:
-        return str(ipaddress.ip_address(text))
-    except ValueError:
-        raise ValueError("must be an IPv4 address such as 192.168.1.10, or one of IPv6") from None
 
 
 def _blank(value: object) -> object:
@@ -47,7 +39,8 @@ def _mac(text: str) -> str:
     return ":".join(octets)
 
 
-AnyAddress = Annotated[str, AfterValidator(_any_address)]
+_AN_ADDRESS = "must be an IPv4 address such as 192.168.1.10, or one of IPv6"
+AnyAddress = Annotated[str, normalized_by(ip_address, _AN_ADDRESS)]
 """An IPv4 or IPv6 address."""
 
 Blank = BeforeValidator(_blank)
@@ -73,12 +66,5 @@ Many = tuple[Item, ...]
 """A list in the stack file."""
 
 
-def _network(text: str) -> str:
-    try:
-        return str(ip_network(text))
-    except ValueError:
-        raise ValueError("must be a network such as 192.168.1.0/24") from None
-
-
-Network = Annotated[str, AfterValidator(_network)]
+Network = Annotated[str, normalized_by(ip_network, "must be a network such as 192.168.1.0/24")]
 """An IPv4 or IPv6 network, written `address/bits`."""

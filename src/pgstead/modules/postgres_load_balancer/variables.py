@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import Field, model_validator
 
 from pgstead.membership import API_PORT, POSTGRES_PORT, READ_ONLY_PORT, STATISTICS_PORT
 from pgstead.modules.logs.fluentd import Fluentd
@@ -13,18 +13,12 @@ from pgstead.modules.parts.containers import ContainerRegistry, Image, Runtime, 
 from pgstead.modules.parts.guest import MachineVariables
 from pgstead.modules.parts.model import AnyAddress, Blank, HostName, Hours, Many, Network, problem
 from pgstead.spec import Line, Model, Port, Secret, VirtualIp, cluster
-from pgstead.spec.models import PoolerPassword, same_as
+from pgstead.spec.models import PoolerPassword, checked_by, same_as
 from pgstead.spec.virtual import Address
 from pgstead.timings.settings import Balancer
 from pgstead.timings.table import LONGEST_IDLE, meaning, reads, seconds
 
-
-def _duration(text: str) -> str:
-    seconds(text)
-    return text
-
-
-Duration = Annotated[str, AfterValidator(_duration)]
+Duration = Annotated[str, checked_by(seconds)]
 
 
 class Member(Model):
