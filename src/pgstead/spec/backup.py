@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from contextlib import suppress
-from ipaddress import ip_address
 from math import ceil
 from typing import Annotated, Any, Literal
 from urllib.parse import SplitResult
@@ -23,7 +21,7 @@ from pydantic import (
 
 from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.common.urls import parse_url
-from pgstead.spec import scalars
+from pgstead.spec import models, scalars
 from pgstead.spec.models import Duration, Host, Line, Location, Model, Port, Problems, Secret, Text
 from pgstead.timings import table
 
@@ -156,9 +154,7 @@ class S3(Model):
     @property
     def is_at_an_address(self) -> bool:
         """Whether `endpoint` has an IP address instead of a name."""
-        with suppress(ValueError):
-            return ip_address(self.server.hostname or "") is not None
-        return False
+        return models.is_address(self.server.hostname or "")
 
 
 _HOST_KEY = re.compile(

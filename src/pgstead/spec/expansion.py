@@ -30,9 +30,10 @@ from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.machines import EtcdMachine, PostgresMachine, Sizes, data_size, os_size
 from pgstead.spec.models import Setting
 from pgstead.spec.openstack import OpenStackPlatform
+from pgstead.spec.parameters import values
 from pgstead.spec.settings import CertificateAuthority, Password, Platform, Sentinel, is_unreachable
 from pgstead.spec.source import Tree, TreePath, walk
-from pgstead.spec.timings import BalancerTcpTimings, Timings, WatchdogTimings
+from pgstead.spec.timings import BalancerTcpTimings, Timings
 from pgstead.spec.tuning import IF_NEW
 
 PASSWORDS = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd-patroni")
@@ -358,7 +359,7 @@ def _postgres(cluster: Cluster, balancers: list[str]) -> dict[str, Tree]:
     )
     tree.setdefault("tuning", IF_NEW)
     tree |= {
-        "params": [{"key": key, "value": _guc(value)} for key, value in settings.items()],
+        "params": [{"key": key, "value": values.text(value)} for key, value in settings.items()],
         "superuser_password": _password("superuser"),
         "replicator_password": _password("replication"),
         "rewind_password": _password("rewind"),
@@ -393,11 +394,6 @@ def _written(declared: BaseModel) -> dict[str, Tree]:
         key: value.get_secret_value() if isinstance(value, SecretStr) else value
         for key, value in given.items()
     }
-
-
-def _guc(value: Setting) -> str:
-    """A parameter's value as PostgreSQL writes it."""
-    return ("on" if value else "off") if isinstance(value, bool) else str(value)
 
 
 def parameters_of(cluster: Cluster) -> dict[str, Setting]:
@@ -446,13 +442,8 @@ def _patroni_settings(cluster: Cluster, stack: str, name: str) -> dict[str, Tree
 
 def _watchdog(timings: Timings) -> dict[str, Tree]:
     """What differs from the module's defaults."""
-    ours, given = WatchdogTimings(), timings.watchdog
-    found: dict[str, Tree] = {}
-    if given.mode != ours.mode:
-        found["watchdog_mode"] = given.mode
-    if given.safety_margin != ours.safety_margin:
-        found["watchdog_safety_margin"] = given.safety_margin
-    return found
+    given = timings.watchdog.model_dump(exclude_defaults=True)
+    return {f"watchdog_{key}": value for key, value in given.items()}
 
 
 def _replication(cluster: Cluster) -> dict[str, Tree]:
@@ -614,8 +605,7 @@ def with_passwords(
     names = (*PASSWORDS, SENTINEL_PASSWORD) if watched else PASSWORDS
     names = (*names, POOLER_PASSWORD) if pooled else names
     names = (*names, METRICS_PASSWORD) if monitored else names
-    ours = {name: given.get(name, generated) for name in names}
-    return ours | {name: value for name, value in given.items() if name not in ours}
+    return dict.fromkeys(names, generated) | given
 
 
 def with_authority(

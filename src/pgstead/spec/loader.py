@@ -142,7 +142,7 @@ def _stack(tree: dict[str, Tree], source: SourceMap, environ: Mapping[str, str] 
             monitored=cluster.load_balancer.metrics is not None,
         )
     stack = Stack(
-        **{key: getattr(settings, key) for key in _PLAIN},
+        **{key: value for key, value in settings if key not in _NAMED},
         certificate_authorities=MappingProxyType(authorities),
         passwords=MappingProxyType(passwords),
         modules=MappingProxyType(modules),
@@ -185,18 +185,6 @@ def _checked(
     found.tell()
     assert settings is not None  # noqa: S101 - else there was something to tell
     return full, settings, cluster
-
-
-_PLAIN = (
-    "version",
-    "name",
-    "platform",
-    "state",
-    "production",
-    "sentinel",
-    "backup",
-    "alerts",
-)
 
 
 def _check_format(tree: dict[str, Tree], source: SourceMap) -> None:

@@ -45,7 +45,6 @@ class _Node(NamedTuple):
     mark: Mark
     depth: int
     size: int
-    plain: bool = False
 
 
 def read(text: str, source: SourceMap) -> tuple[dict[str, Tree], Mark]:
@@ -160,7 +159,7 @@ class _Reader:
             return self._sequence(event, path)
         plain = event.style in (None, "") and event.tag is None
         value = scalars.read(event.value) if plain else event.value
-        return _Node(value, _mark(event), 0, 1, plain)
+        return _Node(value, _mark(event), 0, 1)
 
     def _alias(self, event: Any, path: TreePath) -> _Node:
         node = self.anchors.get(event.anchor)
@@ -192,8 +191,7 @@ class _Reader:
                 merged = self._merge(event, path, node) | merged
             else:
                 nodes[key] = node._replace(mark=_mark(event, node.mark.children))
-        if merged:
-            nodes = nodes | {key: node for key, node in merged.items() if key not in nodes}
+        nodes |= {key: node for key, node in merged.items() if key not in nodes}
         children: dict[str | int, Mark] = {key: node.mark for key, node in nodes.items()}
         values = {key: node.value for key, node in nodes.items()}
         return _node_of(values, _mark(start, children), list(nodes.values()))

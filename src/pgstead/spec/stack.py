@@ -11,14 +11,10 @@ from pgstead.errors import PgsteadError
 from pgstead.spec.alerts import Alerts
 from pgstead.spec.backup import Backup
 from pgstead.spec.cluster import Cluster
-from pgstead.spec.hosts import HostsPlatform
-from pgstead.spec.libvirt import LibvirtPlatform
-from pgstead.spec.openstack import OpenStackPlatform
 from pgstead.spec.settings import (
     CertificateAuthority,
-    LocalPlatform,
-    MemoryPlatform,
     Password,
+    Platform,
     Sentinel,
     State,
     why_unshared,
@@ -52,7 +48,7 @@ class Stack:
 
     version: int
     name: str
-    platform: HostsPlatform | LibvirtPlatform | LocalPlatform | MemoryPlatform | OpenStackPlatform
+    platform: Platform
     state: State
     production: bool
     sentinel: Sentinel

@@ -10,13 +10,13 @@ from dataclasses import dataclass, replace
 
 from pgstead.timings.settings import Agent, Balancer, Etcd, Patroni, Settings
 from pgstead.timings.table import AGENT, BY_KEY, ETCD, HAPROXY, PATRONI, WATCHDOG
+from pgstead.timings.targets import LEAST_TTL
 from pgstead.timings.worst_case import marked_down
 
 POOLS = "PgBouncer's server_idle_timeout and HikariCP's idleTimeout are 600 s by default"
 
 TCP = "https://man7.org/linux/man-pages/man7/tcp.7.html"
 
-LEAST_TTL = 20
 LEASE_AGE = 1
 """Seconds between two renewals of the lease, with the default `loop_wait`."""
 

@@ -163,7 +163,7 @@ def sized(
         libraries = preloading(libraries, [STATEMENTS])
     return (
         *(
-            replace(one, given=_text(given[one.name])) if one.name in given else one
+            replace(one, given=values.text(given[one.name])) if one.name in given else one
             for one in found
         ),
         Sized(LIBRARIES, libraries, f"{STATEMENTS} counts what each statement costs"),
@@ -282,17 +282,13 @@ def _within(least: int, value: int, most: int) -> int:
 
 def _number(given: Mapping[str, object], name: str, otherwise: int, unit: str | None = None) -> int:
     """A given number; one that PostgreSQL would refuse is reported elsewhere."""
-    found = values.integer(_text(given[name]), unit) if name in given else None
+    found = values.integer(values.text(given[name]), unit) if name in given else None
     return found if found is not None and found > 0 else otherwise
 
 
 def _megabytes(given: Mapping[str, object], name: str, unit: str, otherwise: int) -> int:
     each = 128 if unit == "8kB" else 1
     return _number(given, name, otherwise * each, unit) // each
-
-
-def _text(value: object) -> str:
-    return values.text(value) if isinstance(value, bool) else str(value)
 
 
 def _size(megabytes: int) -> str:

@@ -47,7 +47,7 @@ WORDS = {
 """
 
 
-def text(value: Spelling) -> str:
+def text(value: object) -> str:
     """The value as text for the server: YAML's `true` is `on`."""
     return ("on" if value else "off") if isinstance(value, bool) else str(value)
 
