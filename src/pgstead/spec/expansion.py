@@ -555,20 +555,24 @@ def _endpoints(balancer: LoadBalancer, *, shares_host: bool) -> dict[str, Tree]:
     }
 
 
-def port_conflicts(balancer: LoadBalancer, *, shares_host: bool) -> Iterator[Finding]:
-    """Ports of a load balancer that are used twice on its host."""
+def _ports(balancer: LoadBalancer, *, shares_host: bool) -> Iterator[tuple[TreePath, int]]:
+    """The ports that a load balancer serves, each with the path of its key."""
     endpoints = _endpoints(balancer, shares_host=shares_host)
-    ports: dict[TreePath, int] = {("port",): endpoints["port"]}
+    yield ("port",), endpoints["port"]
     for key in ("read_only", "api", "statistics"):
         if endpoints[key]["enabled"]:
-            ports[key, "port"] = endpoints[key]["port"]
-    if balancer.pooler is not None:
-        ports["pooler", "port"] = balancer.pooler.port
+            yield (key, "port"), endpoints[key]["port"]
+    for key, part in (("pooler", balancer.pooler), ("metrics", balancer.metrics)):
+        if part is not None:
+            yield (key, "port"), part.port
+
+
+def port_conflicts(balancer: LoadBalancer, *, shares_host: bool) -> Iterator[Finding]:
+    """Ports of a load balancer that are used twice on its host."""
     taken = dict(_SERVERS) if shares_host else {}
-    if balancer.metrics is not None:
-        ports["metrics", "port"] = balancer.metrics.port
-        taken |= {NUMBERS_PORT: "PostgreSQL's metrics'"} if shares_host else {}
-    for path, port in ports.items():
+    if shares_host and balancer.metrics is not None:
+        taken[NUMBERS_PORT] = "PostgreSQL's metrics'"
+    for path, port in _ports(balancer, shares_host=shares_host):
         if port in taken:
             yield path, f"{port} is already {taken[port]} port"
         taken.setdefault(port, "the primary's" if path == ("port",) else f"{path[0]}'s")
@@ -578,17 +582,11 @@ def ports_per_host(cluster: Cluster | None, runs: tuple[Part, ...] = PARTS) -> l
     """The ports that a host serves which has one of each of those kinds of machine."""
     if cluster is None:
         return list(_SERVERS)
-    found = _endpoints(cluster.load_balancer, shares_host=True)
-    parts = (found[key] for key in ("read_only", "api", "statistics"))
-    pooler, metrics = cluster.load_balancer.pooler, cluster.load_balancer.metrics
+    balancer = cluster.load_balancer
     ports = {
         "etcd": [ETCD_PORT, 2380],
-        "postgres": [POSTGRES_PORT, API_PORT, *([] if metrics is None else [NUMBERS_PORT])],
-        "load_balancer": [
-            found["port"],
-            *(one["port"] for one in parts if one["enabled"]),
-            *(one.port for one in (pooler, metrics) if one is not None),
-        ],
+        "postgres": [POSTGRES_PORT, API_PORT, *([NUMBERS_PORT] if balancer.metrics else [])],
+        "load_balancer": [port for _, port in _ports(balancer, shares_host=True)],
     }
     return [port for part in PARTS if part in runs for port in ports[part]]
 
