@@ -12,7 +12,6 @@ from dataclasses import replace
 from pgstead.agent.backups.repository_names import SECOND
 from pgstead.machine import (
     Directory,
-    File,
     OnChange,
     Package,
     Probe,
@@ -26,6 +25,7 @@ from pgstead.modules.backups.pgbackrest import NOTES, Server, folder_for, passfi
 from pgstead.modules.base import Context
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
+from pgstead.modules.parts.software import reloaded_file
 
 SERVICE = "metrics"
 CONFIGURATION = "/etc/pgstead-metrics"
@@ -55,18 +55,12 @@ def monitoring_software(context: Context, server: Server, address: str, clients:
     }
     if context.backups and context.backups.settings.second:
         settings["second_notes"] = path(folder_for(SECOND, NOTES))
+    text = json.dumps(settings, indent=1) + "\n"
     return Software(
         packages=(Package("python3"),),
         directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),
         files=(
-            File(
-                SETTINGS,
-                json.dumps(settings, indent=1) + "\n",
-                mode=0o644,
-                owner="postgres",
-                on_change=OnChange.RELOAD,
-                service=SERVICE,
-            ),
+            reloaded_file(SETTINGS, text, "postgres", SERVICE, mode=0o644),
             passfile(PASSWORDS, server),
             *installed_program(context, PROGRAM, "metrics/exporter.py", service=SERVICE),
             replace(

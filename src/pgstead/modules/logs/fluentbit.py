@@ -8,7 +8,7 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from pgstead.machine import Directory, File, OnChange, Service, Software, path, unit_of
+from pgstead.machine import Directory, File, Service, Software, path, unit_of
 from pgstead.modules.base import Context
 from pgstead.modules.logs.fluentbit_dynamic import (
     BUFFER_LIMIT,
@@ -30,7 +30,7 @@ from pgstead.modules.logs.forward import (
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
 from pgstead.modules.parts.model import problem, reveal
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, reloaded_file, secret_file
 from pgstead.render import render
 from pgstead.spec import Line, Model
 
@@ -243,14 +243,10 @@ def _ca(folder: str, name: str, forward: Forward) -> tuple[File, ...]:
 
 
 def _file(place: str, template: str, *, secret: bool = False, **values: object) -> File:
-    return File(
-        place,
-        render("pgstead.modules.logs", template, **values),
-        mode=0o600 if secret else 0o644,
-        secret=secret,
-        on_change=OnChange.RELOAD,
-        service=NAME,
-    )
+    text = render("pgstead.modules.logs", template, **values)
+    if secret:
+        return secret_file(place, text, service=NAME)
+    return reloaded_file(place, text, "root", NAME, mode=0o644)
 
 
 def _service() -> Service:

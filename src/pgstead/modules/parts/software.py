@@ -17,6 +17,11 @@ def combine(*parts: Software) -> Software:
     )
 
 
+def reloaded_file(place: str, text: str, owner: str, service: str, *, mode: int = 0o640) -> File:
+    """A file whose change needs no more than a reload of `service`."""
+    return File(place, text, mode, owner, on_change=OnChange.RELOAD, service=service)
+
+
 def secret_file(place: str, text: str, owner: str = "root", service: str | None = None) -> File:
     """A file that only its owner reads. A change needs no more than a reload of `service`."""
     return File(place, text, 0o600, owner, secret=True, on_change=OnChange.RELOAD, service=service)

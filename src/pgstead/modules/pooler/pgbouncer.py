@@ -34,7 +34,7 @@ from pgstead.modules.parts.hba import ANYWHERE
 from pgstead.modules.parts.postgresql import from_postgresql
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import call, folders, python, script
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, reloaded_file, secret_file
 from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.spec.cluster import POOL_SIZE, Pooler
@@ -167,8 +167,8 @@ def pooler_software(
             Directory(KEPT, mode=0o700, owner=user),
         ),
         files=(
-            _file(CONFIGURATION, text, user),
-            _file(USERS, f'"{POOLER}" {password}\n', user, secret=True),
+            reloaded_file(CONFIGURATION, text, user, SERVICE),
+            secret_file(USERS, f'"{POOLER}" {password}\n', user, SERVICE),
             *_modes(pooler, user),
             *scripts,
             *_rules(allow_from, console_from, user),
@@ -214,7 +214,7 @@ def _modes(pooler: Pooler, user: str) -> Iterator[File]:
     for mode in ("session", "transaction"):
         values = {"mode": mode, "pooler": pooler, "usual": POOL_SIZE}
         text = render("pgstead.modules.pooler", "mode.ini.j2", **values)
-        yield _file(f"{FOLDER}/{mode}.ini", text, user)
+        yield reloaded_file(f"{FOLDER}/{mode}.ini", text, user, SERVICE)
 
 
 def _rules(networks: Sequence[str], console: Sequence[str], user: str) -> Iterator[File]:
@@ -222,16 +222,5 @@ def _rules(networks: Sequence[str], console: Sequence[str], user: str) -> Iterat
     if networks:
         lines = [f"{POOLER} {POOLER} {network}" for network in console]
         lines += [f"all all {network}" for network in networks]
-        yield _file(RULES, "".join(f"hostssl {line} scram-sha-256\n" for line in lines), user)
-
-
-def _file(place: str, text: str, user: str, *, secret: bool = False) -> File:
-    return File(
-        place,
-        text,
-        mode=0o600 if secret else 0o640,
-        owner=user,
-        secret=secret,
-        on_change=OnChange.RELOAD,
-        service="pgbouncer",
-    )
+        text = "".join(f"hostssl {line} scram-sha-256\n" for line in lines)
+        yield reloaded_file(RULES, text, user, SERVICE)

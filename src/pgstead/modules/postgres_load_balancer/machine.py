@@ -13,7 +13,6 @@ from pgstead.machine import (
     Directory,
     File,
     Machine,
-    OnChange,
     Package,
     Probe,
     Service,
@@ -56,7 +55,7 @@ from pgstead.modules.parts.containers import (
 )
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, reloaded_file
 from pgstead.modules.pooler.pgbouncer import pooler_cautions, pooler_software
 from pgstead.modules.postgres_load_balancer.variables import (
     HAProxy,
@@ -189,7 +188,7 @@ def _haproxy(
             Directory(RUN, mode=0o755, owner="haproxy"),
         ),
         files=(
-            _file(CONFIGURATION, text),
+            reloaded_file(CONFIGURATION, text, "haproxy", service="haproxy"),
             *scripts.values(),
             *tls_files(TLS, texts, owner="haproxy", service="haproxy"),
         ),
@@ -256,13 +255,7 @@ def _pooler_way(variables: PostgresLoadBalancer, context: Context) -> int | None
 def _lua(place: str, **values: object) -> File:
     """A script of HAProxy, from the template of its name."""
     text = render("pgstead.agent", f"load_balancer/{place.rpartition('/')[2]}.j2", **values)
-    return _file(place, text)
-
-
-def _file(place: str, text: str) -> File:
-    return File(
-        place, text, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
-    )
+    return reloaded_file(place, text, "haproxy", service="haproxy")
 
 
 def _service(variables: PostgresLoadBalancer, context: Context) -> Service:

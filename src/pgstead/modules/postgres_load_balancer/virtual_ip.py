@@ -9,6 +9,7 @@ from pgstead.errors import SpecError
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.base import Context
 from pgstead.modules.parts.scripts import call, folders, script, word
+from pgstead.modules.parts.software import reloaded_file
 from pgstead.modules.postgres_load_balancer.variables import Checks, PostgresLoadBalancer
 from pgstead.render import render
 from pgstead.timings.table import seconds
@@ -111,9 +112,7 @@ def virtual_ip_software(
                 preferred="0 nodad" if six else LIFETIME,
                 lifetime=LIFETIME,
             ),
-            File(
-                LUA, lua, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
-            ),
+            reloaded_file(LUA, lua, "haproxy", service="haproxy"),
         ),
         services=(Service("keepalived", call(SCRIPT, "run", address), stop_seconds=10),),
     )
