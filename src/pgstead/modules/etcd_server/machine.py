@@ -43,13 +43,7 @@ from pgstead.modules.parts.certificates import (
     tls_paths,
 )
 from pgstead.modules.parts.common import common_software
-from pgstead.modules.parts.downloads import (
-    Archive,
-    download_software,
-    downloaded,
-    etcd_release,
-    pinned,
-)
+from pgstead.modules.parts.downloads import Archive, download_software, downloaded, etcd_release
 from pgstead.modules.parts.etcd_versions import next_minor_cautions, refused_minor, release_of
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
@@ -167,8 +161,8 @@ def _archive(variables: EtcdServer, context: Context) -> Archive | None:
     """The archive with the programs, if one is wanted and machines install their own."""
     if context.facts.shares_kernel or not variables.install_dependencies:
         return None
-    if variables.etcd_download is not None:
-        return pinned(variables.etcd_download)
+    if (download := variables.etcd_download) is not None:
+        return Archive(download.url, download.sha256, name=download.sha256[:12])
     return None if variables.etcd_version is None else etcd_release(variables.etcd_version)
 
 

@@ -20,13 +20,7 @@ from pgstead.modules.logs.fluentbit_dynamic import (
     EtcdStore,
     dynamic_software,
 )
-from pgstead.modules.logs.forward import (
-    FieldNames,
-    Forward,
-    installation,
-    log_service,
-    require_forward,
-)
+from pgstead.modules.logs.forward import FieldNames, Forward, installation, log_service
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
 from pgstead.modules.parts.model import problem, reveal
@@ -97,7 +91,7 @@ class FluentBit(Model):
         if self.enabled and not (self.tag and self.node_exporter_tag):
             raise problem("logs need a tag each", "fluentbit")
         if self.enabled and not dynamic.enabled:
-            require_forward(self.forward, "fluentbit", "forward")
+            self.forward.require("fluentbit", "forward")
 
 
 class EtcdFluentBit(FluentBit):

@@ -9,13 +9,7 @@ from pydantic import Field, model_validator
 
 from pgstead.machine import Directory, File, Software, path, unit_of
 from pgstead.modules.base import Context
-from pgstead.modules.logs.forward import (
-    FieldNames,
-    Forward,
-    installation,
-    log_service,
-    require_forward,
-)
+from pgstead.modules.logs.forward import FieldNames, Forward, installation, log_service
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
 from pgstead.modules.parts.model import problem, reveal
@@ -70,7 +64,7 @@ class Fluentd(Model):
         if self.enabled:
             if not (self.load_balancer_tag and self.node_exporter_tag):
                 raise ValueError("logs need a tag each")
-            require_forward(self.forward, "forward")
+            self.forward.require("forward")
         return self
 
 

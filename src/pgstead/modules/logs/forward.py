@@ -76,11 +76,10 @@ class Forward(Model):
         }
         return [name for name, value in needed.items() if not value]
 
-
-def require_forward(forward: Forward, *place: str) -> None:
-    """Raise `ValueError` if something is missing; `place` is the path of these variables."""
-    if lacking := forward.lacking:
-        raise problem("is required where logs are forwarded", *place, lacking[0])
+    def require(self, *place: str) -> None:
+        """Raise `ValueError` if something is missing; `place` is the path of these variables."""
+        if lacking := self.lacking:
+            raise problem("is required where logs are forwarded", *place, lacking[0])
 
 
 def installation(name: str, template: str, program: str, packages: Iterable[str]) -> Software:

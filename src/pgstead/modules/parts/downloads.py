@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, Package, Software, path
 from pgstead.modules.parts.scripts import call, folders, script
-from pgstead.spec.machines import Download
 
 ARCHITECTURE = "%ARCHITECTURE%"
 """Stands in a URL for what `dpkg --print-architecture` says on the machine: amd64, arm64."""
@@ -22,11 +21,6 @@ class Archive:
     url: str = field(repr=False)
     checksum: str
     name: str
-
-
-def pinned(download: Download) -> Archive:
-    """The archive of a stack file."""
-    return Archive(download.url, download.sha256, download.sha256[:12])
 
 
 def etcd_release(version: str) -> Archive:

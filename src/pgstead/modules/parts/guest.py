@@ -143,11 +143,6 @@ class MachineVariables(Interfaces, SystemVariables, Issuing):
                     raise problem("is for a new disk, but volume_id names an existing one", name)
         return self
 
-    @property
-    def own_data_disk(self) -> tuple[str | None, int | None]:
-        """The data disk's volume, or its size in GiB, where the module names one of them."""
-        return None, None
-
 
 class DataMachineVariables(DataDisk, MachineVariables):
     """Variables of every machine with a data disk."""
@@ -157,11 +152,6 @@ class DataMachineVariables(DataDisk, MachineVariables):
         if self.data_volume_id is not None and self.data_volume_id == self.volume_id:
             raise problem("is also the volume of the system", "data_volume_id")
         return self
-
-    @property
-    def own_data_disk(self) -> tuple[str | None, int | None]:
-        """The data disk's volume, or its size in GiB, where the module names one of them."""
-        return self.data_volume_id, self.data_size
 
 
 def guest(
@@ -181,7 +171,8 @@ def guest(
         return Guest()
     if context.facts.shares_host:
         return Guest(install=variables.install_dependencies)
-    volume_id, size = variables.own_data_disk
+    if data and isinstance(variables, DataDisk):
+        data = replace(data, volume_id=variables.data_volume_id, size=variables.data_size)
     return Guest(
         size=Size(variables.vcpus, variables.memory),
         os_disk=Disk(
@@ -191,7 +182,7 @@ def guest(
             size=variables.os_size,
             pool=variables.pool,
         ),
-        data_disk=data and replace(data, volume_id=volume_id, size=size, pool=variables.pool),
+        data_disk=data and replace(data, pool=variables.pool),
         nics=nics_of(variables, address),
         admin=_admin(variables),
         seed_pool=variables.cloud_init_volume_pool,

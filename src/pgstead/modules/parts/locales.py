@@ -124,8 +124,7 @@ def locale_software(context: Context, locale: Locale, note: str) -> Software:
     notes = Software(files=(File(note, f"{locale.name}\n", 0o644, on_change=OnChange.CREATE_ONLY),))
     if context.facts.shares_kernel or locale.name.startswith((ICU, DEFAULT)):
         return notes
-    made = _made(locale.name, "make-locale")
-    return replace(made, files=(*notes.files, *made.files))
+    return combine(notes, _made(locale.name, "make-locale"))
 
 
 def _made(locale: str, name: str, *, running: bool = False) -> Software:
