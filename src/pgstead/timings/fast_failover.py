@@ -98,7 +98,7 @@ def _failover(settings: Settings, fault: str) -> Iterator[Term]:
         yield from replay()
     yield from promotion()
     replication, patroni = settings.replication, settings.patroni
-    if replication and patroni and replication.leading - 2 < replication.node_count:
+    if replication and patroni and not replication.has_spare_standby:
         yield Term(2 * patroni.loop_wait, "Patroni asks other standbys", PATRONI)
     yield from seen_up(settings.balancer)
 

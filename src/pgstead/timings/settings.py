@@ -43,6 +43,11 @@ class Replication:
         """How many of the members may lead, and may be chosen to confirm writes."""
         return self.members - self.never_leading
 
+    @property
+    def has_spare_standby(self) -> bool:
+        """Whether enough standbys are left to confirm writes when one member is lost."""
+        return self.leading - 2 >= self.node_count
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Server:

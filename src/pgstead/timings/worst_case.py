@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from types import MappingProxyType
 
 from pgstead.timings.settings import Balancer, Etcd, Patroni, Replication, Server, Settings
@@ -214,14 +215,6 @@ def _frozen(settings: Settings, patroni: Patroni) -> Bound:
     return unhung(settings, over, "frozen")
 
 
-def _bulk_load(settings: Settings, patroni: Patroni) -> Bound:
-    return _under_load(settings, patroni, "dead")
-
-
-def _bulk_load_frozen(settings: Settings, patroni: Patroni) -> Bound:
-    return _under_load(settings, patroni, "frozen")
-
-
 def _under_load(settings: Settings, patroni: Patroni, what: str) -> Bound:
     if settings.replication is not None and not settings.replication.synchronous:
         return until(
@@ -260,34 +253,18 @@ def _switchover(settings: Settings, patroni: Patroni) -> Bound:
     limit = patroni.primary_stop_timeout or STOP
     stop = Term(min(limit, STOP), "PostgreSQL stops, after a checkpoint", ASSUMED)
     over = total([stop], _handed_over(settings, patroni))
-    if _who_confirms_is_the_former_leader(settings.replication):
+    replication = settings.replication
+    if replication and replication.strict and not replication.has_spare_standby:
+        # The new leader needs the former one to confirm its writes.
         return max(over, total([stop], demotion()), key=lambda bound: bound.seconds or 0.0)
     return over
-
-
-def _who_confirms_is_the_former_leader(replication: Replication | None) -> bool:
-    """Whether the new leader has too few other standbys for its writes to be confirmed."""
-    return (
-        replication is not None
-        and replication.strict
-        and replication.leading - 2 < replication.node_count
-    )
-
-
-def _standby_dead(settings: Settings, patroni: Patroni) -> Bound:
-    return _standby_lost(settings, patroni, synchronous=False)
-
-
-def _synchronous_standby_dead(settings: Settings, patroni: Patroni) -> Bound:
-    return _standby_lost(settings, patroni, synchronous=True)
 
 
 def _standby_lost(settings: Settings, patroni: Patroni, *, synchronous: bool) -> Bound:
     replication = settings.replication
     if replication is None or not replication.synchronous:
         return no_outage("no standby has to confirm a write")
-    left = replication.leading - 2
-    if left >= replication.node_count and (replication.quorum or not synchronous):
+    if replication.has_spare_standby and (replication.quorum or not synchronous):
         return no_outage("enough other standbys confirm writes")
     return _without_confirmation(settings, patroni, replication, replication.members - 2)
 
@@ -432,8 +409,8 @@ FAULTS: Mapping[str, Formula] = MappingProxyType(
         "patroni-killed": _patroni_killed,
         "load-balancer-killed": _balancer_killed,
         "leader-dead": _leader_dead,
-        "standby-dead": _standby_dead,
-        "synchronous-standby-dead": _synchronous_standby_dead,
+        "standby-dead": partial(_standby_lost, synchronous=False),
+        "synchronous-standby-dead": partial(_standby_lost, synchronous=True),
         "etcd-member-dead": _etcd_member_dead,
         "etcd-leader-dead": _etcd_leader_dead,
         "both-leaders-dead": _both_leaders_dead,
@@ -441,8 +418,8 @@ FAULTS: Mapping[str, Formula] = MappingProxyType(
         "leader-unplugged": _leader_dead,
         "leader-frozen": _frozen,
         "postgres-frozen": _frozen,
-        "bulk-load": _bulk_load,
-        "bulk-load-frozen": _bulk_load_frozen,
+        "bulk-load": partial(_under_load, what="dead"),
+        "bulk-load-frozen": partial(_under_load, what="frozen"),
         "switchover": _switchover,
         "restore": _restore,
         "etcd-down": _etcd_down,
