@@ -233,21 +233,17 @@ def _likeness(generated: TreePath, written: TreePath) -> int:
 
 def etcd_names(cluster: Cluster) -> list[str]:
     """`etcd-1`, ..."""
-    return _names("etcd", cluster.etcd.members)
+    return layout.names(layout_of(cluster, {})["etcd"])
 
 
 def postgres_names(cluster: Cluster) -> list[str]:
     """`postgres-1`, ..."""
-    return _names("postgres", cluster.postgres.members)
+    return layout.names(layout_of(cluster, {})["postgres"])
 
 
 def balancer_names(cluster: Cluster) -> list[str]:
     """`load-balancer-1`, ..."""
-    return _names("load-balancer", cluster.load_balancer.members)
-
-
-def _names(kind: str, members: int) -> list[str]:
-    return [f"{kind}-{number}" for number in range(1, members + 1)]
+    return layout.names(layout_of(cluster, {})["load_balancer"])
 
 
 def _password(name: str) -> str:

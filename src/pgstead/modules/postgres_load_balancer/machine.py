@@ -249,7 +249,7 @@ def _pooler_way(variables: PostgresLoadBalancer, context: Context) -> int | None
     if variables.pooler is None or context.unreachable:  # not worth replacing a machine for
         return None
     first = 10_000 + variables.pooler.port % 20_000
-    return next(port for port in count(first) if port not in variables.haproxy.ports)
+    return next(port for port in count(first) if port not in variables.haproxy.ports.values())
 
 
 def _lua(place: str, **values: object) -> File:

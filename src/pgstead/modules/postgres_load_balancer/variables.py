@@ -169,11 +169,12 @@ class HAProxy(Model):
     )
 
     @property
-    def ports(self) -> set[int]:
-        """Those that it serves."""
-        parts = (self.read_only, self.api, self.statistics)
-        used = {self.port, *(part.port for part in parts if part.enabled)}
-        return used | ({self.metrics.port} if self.metrics else set())
+    def ports(self) -> dict[str, int]:
+        """Those that it serves, by endpoint."""
+        parts = {name: getattr(self, name) for name in ("read_only", "api", "statistics")}
+        used = {"primary": self.port}
+        used |= {name: part.port for name, part in parts.items() if part.enabled}
+        return used | ({"metrics": self.metrics.port} if self.metrics else {})
 
     @property
     def timings(self) -> Balancer:
@@ -199,15 +200,10 @@ class HAProxy(Model):
 
     @model_validator(mode="after")
     def _ports_differ(self) -> Self:
-        used = {"primary": self.port}
-        for name in ("read_only", "api", "statistics"):
-            part: ReadOnly | Api | Statistics = getattr(self, name)
-            if part.enabled and part.port in used.values():
-                raise ValueError(f"haproxy.{name}.port {part.port} is used twice")
-            if part.enabled:
-                used[name] = part.port
-        if self.metrics is not None and self.metrics.port in used.values():
-            raise ValueError(f"haproxy.metrics.port {self.metrics.port} is used twice")
+        owners: dict[int, str] = {}
+        for name, port in self.ports.items():
+            if owners.setdefault(port, name) != name:
+                raise ValueError(f"haproxy.{name}.port {port} is used twice")
         return self
 
 
@@ -275,7 +271,7 @@ class PostgresLoadBalancer(MachineVariables):
 
     @model_validator(mode="after")
     def _pooler_has_a_port_of_its_own(self) -> Self:
-        if (pooler := self.pooler) is not None and pooler.port in self.haproxy.ports:
+        if (pooler := self.pooler) is not None and pooler.port in self.haproxy.ports.values():
             raise problem(f"{pooler.port} is HAProxy's already", "pooler", "port")
         return self
 
