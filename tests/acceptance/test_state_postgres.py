@@ -29,7 +29,6 @@ from pgstead.engine.state.database import Database
 from pgstead.engine.state.export import export_state, import_state
 from pgstead.engine.state.lock import check_held, force_unlock, is_free, lock
 from pgstead.engine.state.store import State, open_state
-from pgstead.engine.state.tables import Migration
 from pgstead.errors import StateError
 from pgstead.waiting import wait
 
@@ -195,7 +194,7 @@ def test_a_migration(url: str) -> None:
 
     with opened(url):
         pass
-    later = (*schema.MIGRATIONS, Migration("colour", colour))
+    later = (*schema.MIGRATIONS, colour)
     database = Database(url)
     assert schema.prepare(database, create=True, migrations=later)
     database.close()

@@ -201,7 +201,7 @@ def one_more_version(database: Database) -> tuple[Migration, ...]:
     def run(connection: sa.Connection) -> None:
         connection.exec_driver_sql("ALTER TABLE pgstead_stacks ADD COLUMN colour TEXT")
 
-    return (*tables.MIGRATIONS, Migration("stacks have a colour", run))
+    return (*tables.MIGRATIONS, run)
 
 
 def test_an_older_schema_is_migrated_once(url: str, state: State) -> None:
@@ -239,7 +239,7 @@ def test_a_migration_that_fails_changes_nothing(url: str, state: State) -> None:
 
     state.record(RECORDED)
     database = Database(url)
-    broken = (*tables.MIGRATIONS, Migration("broken", fail))
+    broken = (*tables.MIGRATIONS, fail)
     with pytest.raises(StateError):
         tables.prepare(database, create=True, migrations=broken)
     database.close()

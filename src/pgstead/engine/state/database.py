@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sqlite3
 import threading
 from collections.abc import Iterator
@@ -113,8 +114,9 @@ class Database:
         try:
             yield
         except (SQLAlchemyError, sqlite3.Error, OSError) as error:
+            secret = str(self._url.password or self._url.query.get("password") or "")
             # Not chained: a driver's own words may hold the password.
-            raise explain(error, self.where, secret=self._secret()) from None
+            raise explain(error, self.where, secret=secret) from None
 
     def copy_to(self, target: Path) -> None:
         """Write SQLite's whole content into a new file, for its owner alone."""
@@ -140,10 +142,6 @@ class Database:
     def close(self) -> None:
         """Close all connections."""
         self._engine.dispose()
-
-    def _secret(self) -> str | None:
-        found = self._url.password or self._url.query.get("password")
-        return str(found) if found else None
 
 
 def _without_password(url: sa.URL) -> str:
@@ -201,14 +199,9 @@ def _make_folder(folder: Path) -> None:
 
 
 _KNOWN = (
-    # (a part of the driver's words, what is wrong, what to do)
+    # (a pattern in the driver's words, what is wrong, what to do)
     (
-        "disk is full",
-        "the disk is full: cannot write the state {where}",
-        "free some disk space and run the same command again; what was recorded is kept",
-    ),
-    (
-        "no space left",
+        "disk is full|no space left",
         "the disk is full: cannot write the state {where}",
         "free some disk space and run the same command again; what was recorded is kept",
     ),
@@ -278,8 +271,8 @@ def explain(error: Exception, where: str, *, secret: str | None = None) -> State
     detail = _detail(error)
     if secret:
         detail = detail.replace(secret, "***")
-    for part, message, hint in _KNOWN:
-        if part in detail.lower():
+    for pattern, message, hint in _KNOWN:
+        if re.search(pattern, detail.lower()):
             return StateError(message.format(where=where, detail=detail), hint=hint)
     return StateError(f"cannot use the state {where}: {detail}")
 

@@ -141,7 +141,15 @@ def read_export(
     Raises `StateError` if the file is damaged, of another stack, or cannot be decrypted.
     """
     header, body = _read(source)
-    cipher = _cipher(header, passphrase, keys or key_place(header["stack"]), source)
+    if "scrypt" not in header:
+        cipher = (keys or key_place(header["stack"])).find(base64.b64decode(header["key_check"]))
+    elif passphrase is not None:
+        cipher = _derive(header, passphrase)
+    else:
+        raise StateError(
+            f"{source} is protected by a passphrase",
+            hint=f"add --passphrase-file FILE, or set {PASSPHRASE}",
+        )
     try:
         content: dict[str, Any] = json.loads(cipher.decrypt(_bound(header), body))
     except StateError:
@@ -149,7 +157,11 @@ def read_export(
             f"cannot decrypt {source}: the passphrase is wrong, or the file is damaged",
             hint="use the passphrase that it was exported with",
         ) from None
-    _check_stack(stack, content["stack"], source)
+    if content["stack"] != stack:
+        raise StateError(
+            f"{source} is the state of stack {content['stack']!r}, not of {stack!r}",
+            hint="use the stack file of that stack",
+        )
     return content
 
 
@@ -180,19 +192,6 @@ def _own_check(state: State) -> bytes:
             hint=f"export it with a passphrase, in a file or in {PASSPHRASE}",
         )
     return check
-
-
-def _cipher(
-    header: dict[str, Any], passphrase: str | None, place: KeyPlace, source: Path
-) -> Cipher:
-    if "scrypt" not in header:
-        return place.find(base64.b64decode(header["key_check"]))
-    if passphrase is None:
-        raise StateError(
-            f"{source} is protected by a passphrase",
-            hint=f"add --passphrase-file FILE, or set {PASSPHRASE}",
-        )
-    return _derive(header, passphrase)
 
 
 def _derive(header: dict[str, Any], passphrase: str) -> Cipher:
@@ -253,14 +252,6 @@ def check_empty(state: State, *, force: bool = False) -> None:
         f"stack {state.stack!r} already has a state in {state.database.where}",
         hint="to replace it, export it first, then import with --force",
     )
-
-
-def _check_stack(stack: str, exported: str, source: Path) -> None:
-    if exported != stack:
-        raise StateError(
-            f"{source} is the state of stack {exported!r}, not of {stack!r}",
-            hint="use the stack file of that stack",
-        )
 
 
 def _write_new(target: Path, text: str) -> None:

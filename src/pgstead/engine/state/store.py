@@ -55,10 +55,6 @@ def open_state(url: str, stack_name: str, *, create: bool) -> State:
         database.close()
         raise
     database.close()
-    return _empty(stack_name)
-
-
-def _empty(stack_name: str) -> State:
     return State(_in_memory(), stack_name, _new_id(), writable=False)
 
 
@@ -100,6 +96,7 @@ class State(History):
         super().__init__(database, stack, writable=writable)
         self.stack_id, self.path = stack_id, database.path
         self._upsert = _upsert(database)
+        self._update_stack = sa.update(stacks).where(stacks.c.name == stack)
 
     def home(self) -> Home | None:
         """Where the state belongs (`engine.state.home`); None if that was never recorded."""
@@ -109,8 +106,7 @@ class State(History):
     def remember_home(self, home: Home) -> None:
         """Record where the state belongs."""
         self.check_writable()
-        row = sa.update(stacks).where(stacks.c.name == self.stack)
-        self.database.write(row.values(home=home.as_row()))
+        self.database.write(self._update_stack.values(home=home.as_row()))
 
     def maintenance(self) -> dict[str, dict[str, str]]:
         """The hosts in maintenance, by name, with what `operations.maintenance` notes of each."""
@@ -120,8 +116,8 @@ class State(History):
     def note_maintenance(self, hosts: Mapping[str, Mapping[str, str]]) -> None:
         """Record which hosts are in maintenance from now on."""
         self.check_writable()
-        row = sa.update(stacks).where(stacks.c.name == self.stack)
-        self.database.write(row.values(maintenance={k: dict(v) for k, v in hosts.items()} or None))
+        noted = {host: dict(notes) for host, notes in hosts.items()}
+        self.database.write(self._update_stack.values(maintenance=noted or None))
         self.written(at_once=True)
 
     def shared(self) -> str | None:
@@ -222,7 +218,7 @@ class State(History):
                     hint="run the same command again",
                 )
             update_materials(connection, self.stack, changed, removed)
-            connection.execute(_SET_CHECK, {"of": self.stack, "value": key_check})
+            connection.execute(self._update_stack.values(key_check=key_check))
 
     def begin_anew(self) -> None:
         """Delete everything, including the history, and become the state of a new stack."""
@@ -230,9 +226,8 @@ class State(History):
         new = _new_id()
         with self.database.transaction() as connection:
             clear(connection, self.stack)
-            mine = sa.update(stacks).where(stacks.c.name == self.stack)
             fresh = {"id": new, "key_check": None, "maintenance": None, "created": timestamp()}
-            connection.execute(mine.values(fresh))
+            connection.execute(self._update_stack.values(fresh))
         self.stack_id = new
 
     def wipe(self) -> None:
@@ -241,9 +236,7 @@ class State(History):
         with self.database.transaction() as connection:
             for table in (resources, materials):
                 connection.execute(sa.delete(table).where(table.c.stack == self.stack))
-            connection.execute(_SET_CHECK, {"of": self.stack, "value": None})
-            mine = sa.update(stacks).where(stacks.c.name == self.stack)
-            connection.execute(mine.values(maintenance=None))
+            connection.execute(self._update_stack.values(key_check=None, maintenance=None))
 
     def close(self) -> None:
         """Close the database."""
@@ -337,11 +330,6 @@ _REMOVE_MATERIAL = sa.delete(materials).where(
 _HOME = sa.select(stacks.c.home).where(stacks.c.name == sa.bindparam("of"))
 _MAINTENANCE = sa.select(stacks.c.maintenance).where(stacks.c.name == sa.bindparam("of"))
 _KEY_CHECK = sa.select(stacks.c.key_check).where(stacks.c.name == sa.bindparam("of"))
-_SET_CHECK = (
-    sa.update(stacks)
-    .where(stacks.c.name == sa.bindparam("of"))
-    .values(key_check=sa.bindparam("value"))
-)
 
 
 def _upsert(database: Database) -> sa.Executable:

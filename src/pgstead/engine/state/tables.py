@@ -7,7 +7,6 @@ Times are ISO 8601 texts in UTC.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 import sqlalchemy as sa
 
@@ -86,12 +85,8 @@ steps = sa.Table(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Migration:
-    """The upgrade from one schema to the next; it runs in the transaction that records it."""
-
-    title: str
-    run: Callable[[sa.Connection], None]
+Migration = Callable[[sa.Connection], None]
+"""The upgrade from one schema to the next; it runs in the transaction that records it."""
 
 
 def _add_homes(connection: sa.Connection) -> None:
@@ -102,10 +97,7 @@ def _add_maintenance(connection: sa.Connection) -> None:
     connection.exec_driver_sql("ALTER TABLE pgstead_stacks ADD COLUMN maintenance JSON")
 
 
-MIGRATIONS: tuple[Migration, ...] = (
-    Migration("where a state is at home", _add_homes),
-    Migration("which hosts are in maintenance", _add_maintenance),
-)
+MIGRATIONS: tuple[Migration, ...] = (_add_homes, _add_maintenance)
 """The first upgrades version 1 to 2, and so on; the result must match `metadata`.
 
 Never change a released one: add another, and change the tables above to match.
@@ -141,16 +133,12 @@ def prepare(
     if found is None and not create:
         return False
     with database.transaction() as connection:
-        _exclusively(database, connection)
+        # Wait for other processes; with SQLite, the transaction has already done so.
+        if database.kind == "postgresql":
+            lock = "SELECT pg_advisory_xact_lock(hashtext('pgstead'), hashtext('schema'))"
+            connection.exec_driver_sql(lock)
         _advance(database, connection, migrations)
     return True
-
-
-def _exclusively(database: Database, connection: sa.Connection) -> None:
-    """Wait for other processes; with SQLite, the transaction has already done so."""
-    if database.kind == "postgresql":
-        lock = "SELECT pg_advisory_xact_lock(hashtext('pgstead'), hashtext('schema'))"
-        connection.exec_driver_sql(lock)
 
 
 def _advance(
@@ -169,5 +157,5 @@ def _advance(
             hint="upgrade pgstead",
         )
     for migration in migrations[found - 1 :]:
-        migration.run(connection)
+        migration(connection)
     connection.execute(sa.update(version_table).values(version=latest))
