@@ -7,7 +7,7 @@ on, so the operator's has none and users come by name and password.
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -330,19 +330,16 @@ class EtcdClient:
     def _ask(self, method: str, path: str, body: object, token: str | None = None) -> Answer:
         headers = {**THROUGH_GATEWAY, **({"Authorization": token} if token else {})}
         failures = []
-        for ask in self._servers():
+        for host, port in self.endpoints:
+            server = Https(host, port, self.tls, self.timeout)
             try:
-                return ask(method, path, body, headers=headers)
+                return server.ask(method, path, body, headers=headers)
             except Unreachable as error:
                 failures.append(error.message)
         raise Unreachable(
             "etcd does not answer: " + "; ".join(failures),
             hint="see `pgstead status` and the members' logs",
         )
-
-    def _servers(self) -> Iterator[Callable[..., Answer]]:
-        for host, port in self.endpoints:
-            yield Https(host, port, self.tls, self.timeout).ask
 
 
 def _parsed(answer: Answer) -> dict[str, Any]:

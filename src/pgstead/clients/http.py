@@ -90,7 +90,8 @@ class Https:
         Raises `Unreachable` if there is none.
         """
         if _idle is not None and timeout in (None, self.timeout):
-            return _idle.ask(self, method, path, body, headers)
+            with _idle.borrowed(self) as kept:
+                return kept.ask(method, path, body, headers=headers)
         with closing(KeptHttps(replace(self, timeout=timeout or self.timeout))) as once:
             return once.ask(method, path, body, headers=headers)
 
@@ -156,24 +157,18 @@ class _Idle:
     """When servers that did not answer in time were last given all of their time."""
     _guard: threading.Lock = field(default_factory=threading.Lock)
 
-    def ask(
-        self,
-        server: Https,
-        method: str,
-        path: str,
-        body: object,
-        headers: Mapping[str, str] | None,
-    ) -> Answer:
-        """Send one request, over an idle connection to that server if there is one."""
+    @contextmanager
+    def borrowed(self, server: Https) -> Iterator[KeptHttps]:
+        """A connection to that server for one request: an idle one if there is one."""
         began = time.monotonic()
         if began - self._silent.get(server, -ASKED_AGAIN) < ASKED_AGAIN:
             with closing(KeptHttps(replace(server, timeout=HURRIED))) as hurried:
-                answer = hurried.ask(method, path, body, headers=headers)
+                yield hurried
             self._silent.pop(server, None)
-            return answer
+            return
         opened, kept = self._take(server)
         try:
-            answer = kept.ask(method, path, body, headers=headers)
+            yield kept
         except Unreachable:
             if time.monotonic() - began >= server.timeout:
                 self._silent[server] = time.monotonic()
@@ -181,7 +176,6 @@ class _Idle:
         self._silent.pop(server, None)
         with self._guard:
             self._free.setdefault(server, []).append((opened, kept))
-        return answer
 
     def _take(self, server: Https) -> tuple[float, KeptHttps]:
         now = time.monotonic()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import selectors
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -129,10 +129,8 @@ def console(login: Login) -> Iterator[Console]:
             connection = psycopg.connect(**verified(replace(login, database=CONSOLE), ca, SECONDS))
     except psycopg.Error as error:
         raise ClientError(f"{login}: {str(error).splitlines()[0]}") from None
-    try:
+    with closing(connection):
         yield Console(connection, login)
-    finally:
-        connection.close()
 
 
 def pools(login: Login) -> Pools:

@@ -11,6 +11,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from pgstead import agent
@@ -100,9 +101,7 @@ class AgentTransport:
             chunk = chunk[count:]
 
     def _ended(self, pid: int, argv: Sequence[str], timeout: float) -> Finished:
-        def ended() -> Finished | None:
-            return _finished(self._ask("guest-exec-status", {"pid": pid}), self._odd)
-
+        ended = partial(self._finished, pid)
         deadline = timeout + ANSWER_SECONDS
         try:
             with waiting_for_command(self.machine, deadline):
@@ -110,11 +109,26 @@ class AgentTransport:
         except NotReady as error:
             raise late(self.machine, argv, timeout) from error
 
+    def _finished(self, pid: int) -> Finished | None:
+        """How a command ended; None while it runs."""
+        status = self._ask("guest-exec-status", {"pid": pid})
+        if not isinstance(status, dict) or "exited" not in status:
+            raise self._odd(f"{status!r} is no status")
+        if not status["exited"]:
+            return None
+        if status.get("out-truncated") or status.get("err-truncated"):
+            raise self._odd("a command wrote more than the agent keeps")
+        code = status.get("exitcode", -int(status.get("signal", 1)))
+        return Finished(int(code), _text(status.get("out-data")), _text(status.get("err-data")))
+
     def _ask(self, command: str, arguments: Mapping[str, object]) -> Any:
-        answer = _parsed(self.call(json.dumps({"execute": command, "arguments": arguments})))
-        if answer is None or "return" not in answer:
-            raise self._odd(_description(answer))
-        return answer["return"]
+        match _parsed(self.call(json.dumps({"execute": command, "arguments": arguments}))):
+            case {"return": result}:
+                return result
+            case {"error": {"desc": description}}:
+                raise self._odd(str(description))
+            case answer:
+                raise self._odd(f"{answer!r} is no answer")
 
     def _odd(self, why: str) -> PlatformError:
         return PlatformError(
@@ -157,18 +171,6 @@ def _refused(machine: str, said: str) -> PlatformError:
     return PlatformError(f"the guest agent of machine {machine} failed: {said}")
 
 
-def _finished(status: Any, odd: Callable[[str], PlatformError]) -> Finished | None:
-    """How a command ended, from the answer to guest-exec-status; None while it runs."""
-    if not isinstance(status, dict) or "exited" not in status:
-        raise odd(f"{status!r} is no status")
-    if not status["exited"]:
-        return None
-    if status.get("out-truncated") or status.get("err-truncated"):
-        raise odd("a command wrote more than the agent keeps")
-    code = status.get("exitcode", -int(status.get("signal", 1)))
-    return Finished(int(code), _text(status.get("out-data")), _text(status.get("err-data")))
-
-
 def _text(data: str | None) -> str:
     return base64.b64decode(data or "").decode(errors="replace")
 
@@ -179,13 +181,6 @@ def _parsed(answer: str) -> dict[str, Any] | None:
     except ValueError:
         return None
     return parsed if isinstance(parsed, dict) else None
-
-
-def _description(answer: dict[str, Any] | None) -> str:
-    error = (answer or {}).get("error")
-    if isinstance(error, dict) and "desc" in error:
-        return str(error["desc"])
-    return f"{answer!r} is no answer"
 
 
 def _number(answer: Any, key: str) -> int:

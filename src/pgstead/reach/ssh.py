@@ -124,7 +124,11 @@ class SshTransport:
         if done.code == FAILED:
             raise connection_error(self.target, done.stderr)
         if done.code == 1 and sudo.refusal(done.stderr):
-            raise _no_root(self.target, done.stderr)
+            who = f"user {self.target.user} of machine {self.machine}"
+            raise PlatformError(
+                f"{who} may not become root: {tail(done.stderr, 1)}",
+                hint="it needs `NOPASSWD: ALL` in the machine's sudoers",
+            )
         return done
 
     def write_all(self, files: Sequence[Text]) -> None:
@@ -268,10 +272,3 @@ def own_folder(folder: Path) -> None:
         raise PlatformError(
             f"{folder} belongs to somebody else, or others may enter it", hint="remove it"
         )
-
-
-def _no_root(target: SshTarget, said: str) -> PlatformError:
-    return PlatformError(
-        f"user {target.user} of machine {target.machine} may not become root: {tail(said, 1)}",
-        hint="it needs `NOPASSWD: ALL` in the machine's sudoers",
-    )
