@@ -6,9 +6,10 @@ A repair does no harm if there is nothing to repair, and can be repeated at any 
 from __future__ import annotations
 
 import signal
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Annotated, Any, ClassVar, Protocol, cast
+from typing import Annotated, Any, ClassVar, cast
 
 from pydantic import AfterValidator
 
@@ -21,27 +22,32 @@ from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import BreaksHosts
 
 
-class Undo(Protocol):
+@dataclass(frozen=True, slots=True)
+class Undo(ABC):
     """Repairs one thing."""
 
     kind: ClassVar[str]
     outlives: ClassVar[bool]
     """Whether the damage would outlive its machines, or keep them from stopping."""
+    damage: ClassVar[str]
+    """The template for `words`, with the names of fields."""
 
     @property
     def words(self) -> str:
         """The damage, in words."""
+        return self.damage.format(**asdict(self))
 
+    @abstractmethod
     def undo(self, platform: Platform) -> None:
         """Repair it. Raises `PgsteadError`."""
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class Start(Undo):
     """Start machines, layer by layer; those of a layer in parallel."""
 
-    kind: ClassVar[str] = "start"
-    outlives: ClassVar[bool] = False
+    kind = "start"
+    outlives = False
     layers: tuple[tuple[str, ...], ...]
 
     @property
@@ -56,16 +62,13 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True)
-class Thaw:
+class Thaw(Undo):
     """Unfreeze a machine, or start it if somebody has powered it off since."""
 
-    kind: ClassVar[str] = "thaw"
-    outlives: ClassVar[bool] = True
+    kind = "thaw"
+    outlives = True
+    damage = "{machine} was frozen"
     machine: str
-
-    @property
-    def words(self) -> str:
-        return f"{self.machine} was frozen"
 
     def undo(self, platform: Platform) -> None:
         platform.breaking().thaw(self.machine)
@@ -74,17 +77,14 @@ class Thaw:
 
 
 @dataclass(frozen=True, slots=True)
-class Continue:
+class Continue(Undo):
     """Unfreeze a machine's processes of that name."""
 
-    kind: ClassVar[str] = "continue"
-    outlives: ClassVar[bool] = True
+    kind = "continue"
+    outlives = True
+    damage = "{program} on {machine} was frozen"
     machine: str
     program: str
-
-    @property
-    def words(self) -> str:
-        return f"{self.program} on {self.machine} was frozen"
 
     def undo(self, platform: Platform) -> None:
         """Send SIGCONT, which running processes ignore."""
@@ -95,16 +95,13 @@ class Continue:
 
 
 @dataclass(frozen=True, slots=True)
-class Mend:
+class Mend(Undo):
     """Stop dropping a machine's packets."""
 
-    kind: ClassVar[str] = "mend"
-    outlives: ClassVar[bool] = True
+    kind = "mend"
+    outlives = True
+    damage = "{machine} was cut off"
     machine: str
-
-    @property
-    def words(self) -> str:
-        return f"{self.machine} was cut off"
 
     def undo(self, platform: Platform) -> None:
         """Remove the filter."""
@@ -112,11 +109,11 @@ class Mend:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreHost:
+class RestoreHost(Undo):
     """Bring back the machines of a host that was dead, unplugged or frozen."""
 
-    kind: ClassVar[str] = "restore-host"
-    outlives: ClassVar[bool] = True
+    kind = "restore-host"
+    outlives = True
     machines: tuple[str, ...]
 
     @property
@@ -129,16 +126,13 @@ class RestoreHost:
 
 
 @dataclass(frozen=True, slots=True)
-class SetClock:
+class SetClock(Undo):
     """Correct a machine's clock."""
 
-    kind: ClassVar[str] = "set-clock"
-    outlives: ClassVar[bool] = False
+    kind = "set-clock"
+    outlives = False
+    damage = "the clock of {machine} was wrong"
     machine: str
-
-    @property
-    def words(self) -> str:
-        return f"the clock of {self.machine} was wrong"
 
     def undo(self, platform: Platform) -> None:
         """Set it to the time of this computer."""
@@ -146,17 +140,14 @@ class SetClock:
 
 
 @dataclass(frozen=True, slots=True)
-class Remove:
+class Remove(Undo):
     """Remove a file that a drill created on a machine."""
 
-    kind: ClassVar[str] = "remove"
-    outlives: ClassVar[bool] = False
+    kind = "remove"
+    outlives = False
+    damage = "{path} filled a disk of {machine}"
     machine: str
     path: str
-
-    @property
-    def words(self) -> str:
-        return f"{self.path} filled a disk of {self.machine}"
 
     def undo(self, platform: Platform) -> None:
         done = platform.reach(self.machine).run(["rm", "-f", "--", self.path])
@@ -164,16 +155,13 @@ class Remove:
 
 
 @dataclass(frozen=True, slots=True)
-class ReleaseDisk:
+class ReleaseDisk(Undo):
     """End the hang of a machine's disk."""
 
-    kind: ClassVar[str] = "release-disk"
-    outlives: ClassVar[bool] = True
+    kind = "release-disk"
+    outlives = True
+    damage = "the disk of {machine} was made to hang"
     machine: str
-
-    @property
-    def words(self) -> str:
-        return f"the disk of {self.machine} was made to hang"
 
     def undo(self, platform: Platform) -> None:
         """End the program that holds up the servers."""
@@ -194,7 +182,7 @@ KINDS: Mapping[str, type[Undo]] = {
 
 def to_words(undo: Undo) -> dict[str, Any]:
     """The repair as JSON values, for `from_words`."""
-    return {"kind": undo.kind, **asdict(undo)}  # type: ignore[call-overload]
+    return {"kind": undo.kind, **asdict(undo)}
 
 
 def from_words(words: Mapping[str, Any]) -> Undo:
