@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import psutil
 
+from pgstead.clients.postgres import Login, verified
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.drills.table import SECONDS
 from pgstead.drills.wire import Patience, Wire, connect
@@ -76,19 +77,12 @@ def connect_as_superuser(scope: PatroniScope, machine: str, database: str = "pos
     from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - heavy: a tenth of a second
 
     member, role = scope.members[machine], scope.access.superuser
-    with pem_file(member.operator.ca) as ca:
-        login = make_conninfo(
-            host=member.address,
-            port=member.port,
-            user=role.name,
-            password=role.password,
-            dbname=database,
-            sslmode="verify-full",
-            sslrootcert=ca,
-            sslcert="/nonexistent",  # never a certificate that lies in the home folder
-            application_name="pgstead-drill",
-        )
-        return connect(login, Patience(SECONDS))
+    login = Login(
+        member.address, member.port, role.name, role.password, member.operator.ca, database
+    )
+    with pem_file(login.ca) as ca:
+        uri = make_conninfo(**verified(login, ca, int(SECONDS)), application_name="pgstead-drill")
+        return connect(uri, Patience(SECONDS))
 
 
 def _clock(wire: Wire) -> tuple[float, float]:

@@ -90,13 +90,10 @@ def bring_virtual_ip(cluster: DrilledCluster, host: LeaderHost, uri: str) -> Non
             return client in (host.address, host.private_address)
         return False
 
-    def restart(machine: str) -> None:
-        cluster.platform.restart(machine, "keepalived")
-
     def moves() -> bool:
         """One of the others may be back in time to win it again."""
         others = [name for name in cluster.load_balancers if name not in host.machines]
-        side_by_side(restart, others)
+        side_by_side(lambda machine: cluster.platform.restart(machine, "keepalived"), others)
         with suppress(NotReady):
             return wait(is_there, deadline=MOVING, what=what, interval=(0.1, 0.3), sleep=time.sleep)
         return False

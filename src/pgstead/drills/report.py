@@ -7,7 +7,7 @@ from dataclasses import asdict
 from typing import Any
 
 from pgstead.drills.asserts import Outcome
-from pgstead.drills.ledger import Step
+from pgstead.drills.ledger import Heard, Step
 from pgstead.drills.picture import WIDTH, picture
 from pgstead.drills.result import Drilled
 from pgstead.drills.series import Series, by_fault, summarise
@@ -72,7 +72,7 @@ def _round(verdict: Verdict) -> dict[str, Any]:
         "started": verdict.started.isoformat(timespec="milliseconds"),
         "damage": redact(verdict.damage),
         "seed": verdict.seed,
-        "steps": [_step(step) for step in verdict.steps],
+        "steps": [{**_event(step), "action": step.action.value} for step in verdict.steps],
         "struck": _rounded(verdict.struck),
         "sound": verdict.sound,
         "problem": redact(verdict.problem),
@@ -85,7 +85,7 @@ def _round(verdict: Verdict) -> dict[str, Any]:
         "timelines": list(verdict.timelines),
         "rivals": verdict.rivals,
         "old_leader": {**asdict(old), "reads_for": _rounded(old.reads_for)} if old else None,
-        "heard": [{"at": _rounded(one.at), "text": redact(one.text)} for one in verdict.heard],
+        "heard": [_event(one) for one in verdict.heard],
         "rows": _rows(verdict.rows) if verdict.rows else None,
         "clients": [_client(client) for client in verdict.clients],
         "pulse": {
@@ -97,29 +97,14 @@ def _round(verdict: Verdict) -> dict[str, Any]:
     }
 
 
-def _step(step: Step) -> dict[str, Any]:
-    return {
-        "at": _rounded(step.at),
-        "action": step.action.value,
-        "name": step.name,
-        "machine": step.machine,
-        "text": redact(step.text),
-    }
+def _event(event: Step | Heard) -> dict[str, Any]:
+    return {**asdict(event), "at": _rounded(event.at), "text": redact(event.text)}
 
 
 def _rows(rows: RowsVerdict) -> dict[str, Any]:
-    return {
-        "acknowledged": rows.acknowledged,
-        "found": rows.found,
-        **{
-            name: {"count": len(ids), "ids": list(ids[:NAMED])}
-            for name, ids in (
-                ("lost", rows.lost),
-                ("ghosts", rows.ghosts),
-                ("duplicates", rows.duplicates),
-            )
-        },
-    }
+    wrong = {"lost": rows.lost, "ghosts": rows.ghosts, "duplicates": rows.duplicates}
+    listed = {name: {"count": len(ids), "ids": list(ids[:NAMED])} for name, ids in wrong.items()}
+    return {"acknowledged": rows.acknowledged, "found": rows.found, **listed}
 
 
 def _client(client: ClientVerdict) -> dict[str, Any]:

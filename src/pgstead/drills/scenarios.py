@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters.groups import api
@@ -171,14 +172,11 @@ def _is_replaced(round_: _Round, seconds: float) -> bool:
     return True
 
 
-def _sick_leader(fault: MemberFault) -> Callable[[_Round], None]:
-    def script(round_: _Round) -> None:
-        sick, patience = round_.cluster.leader, round_.setup.patience
-        round_.inject(fault, [sick])
-        if not _is_replaced(round_, patience):
-            raise NotReady(f"{sick} was sick for {patience:g} s, and was not replaced")
-
-    return script
+def _sick_leader(fault: MemberFault, round_: _Round) -> None:
+    sick, patience = round_.cluster.leader, round_.setup.patience
+    round_.inject(fault, [sick])
+    if not _is_replaced(round_, patience):
+        raise NotReady(f"{sick} was sick for {patience:g} s, and was not replaced")
 
 
 def _large_packets_lost(round_: _Round) -> None:
@@ -255,7 +253,7 @@ SCENARIOS: Mapping[str, Scenario] = {
             "disk-hangs",
             "the leader's disk hangs",
             members.DISK_HANGS,
-            _sick_leader(members.DISK_HANGS),
+            partial(_sick_leader, members.DISK_HANGS),
         ),
         Scenario(
             "large-packets-lost",
@@ -267,7 +265,7 @@ SCENARIOS: Mapping[str, Scenario] = {
             "replication-cut",
             "only PostgreSQL's port is cut between the leader and the standbys",
             members.REPLICATION_CUT,
-            _sick_leader(members.REPLICATION_CUT),
+            partial(_sick_leader, members.REPLICATION_CUT),
         ),
         Scenario(
             "long-query",

@@ -74,12 +74,8 @@ def summarise(verdicts: Sequence[Verdict]) -> Series:
 
 def _sum(counts: Iterable[int | None]) -> int | None:
     """The sum; None if one of them is not known."""
-    total = 0
-    for count in counts:
-        if count is None:
-            return None
-        total += count
-    return total
+    each = list(counts)
+    return None if None in each else sum(filter(None, each))
 
 
 def _spread(figures: Iterable[float | None]) -> Spread | None:
