@@ -211,14 +211,10 @@ class Record:
 
     def _leaders(self, outage: Outage) -> tuple[str, str] | None:
         """Who led before and after it."""
-        return next(
-            (
-                one.leaders
-                for one in self._successions
-                if 0 <= (one.at - outage.began).total_seconds() <= (outage.seconds or 0) + SOON
-            ),
-            None,
-        )
+        for one in self._successions:
+            if 0 <= (one.at - outage.began).total_seconds() <= (outage.seconds or 0) + SOON:
+                return one.leaders
+        return None
 
     @property
     def succeeded(self) -> datetime | None:

@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import resources
@@ -359,9 +360,9 @@ class Handler(BaseHTTPRequestHandler):
                 page = view.database_page(facts, inside, self.console.addresses)
                 self._answer(HTTPStatus.OK, page, HTML)
             case ["database", "events"]:
-                self._stream(lambda number: _database_parts(board, number), once=query == "once")
+                self._stream(partial(_parts, board, database=True), once=query == "once")
             case ["events"]:
-                self._stream(lambda number: _parts(board, number), once=query == "once")
+                self._stream(partial(_parts, board), once=query == "once")
             case ["drills", name] if report := board.report(name):
                 policy = {"Content-Security-Policy": REPORT_POLICY}
                 self._answer(HTTPStatus.OK, redact(report), HTML, policy)
@@ -447,12 +448,7 @@ class Handler(BaseHTTPRequestHandler):
         """Log nothing: addresses may hold the token."""
 
 
-def _parts(board: Board, number: int) -> tuple[int, dict[str, str]]:
+def _parts(board: Board, number: int, *, database: bool = False) -> tuple[int, dict[str, str]]:
     facts = board.facts(number, TICK)
-    return (facts.look.number if facts.look else number), view.parts(facts)
-
-
-def _database_parts(board: Board, number: int) -> tuple[int, dict[str, str]]:
-    facts = board.facts(number, TICK)
-    parts = view.database_parts(facts, board.inspector.latest())
+    parts = view.database_parts(facts, board.inspector.latest()) if database else view.parts(facts)
     return (facts.look.number if facts.look else number), parts

@@ -293,13 +293,9 @@ def _picture(facts: Facts) -> Picture | None:
 
 def picture(status: Status, plan: Plan | None = None, *, settling: bool = False) -> Picture:
     """Where each machine is in the picture: always at the same place, whoever leads."""
-    names = ("balancers", "servers", "etcd", "helpers")
-    rows: dict[str, list[MemberStatus]] = {name: [] for name in names}
-    for one in status.members:
-        rows[_row(one)].append(one)
 
     def cards(name: str) -> tuple[Card, ...]:
-        row = rows[name]
+        row = [one for one in status.members if _row(one) == name]
         return tuple(
             _card(one, status, plan, at=100 * (place + 0.5) / len(row), settling=settling)
             for place, one in enumerate(row)
