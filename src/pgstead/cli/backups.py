@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pgstead.agent.backups.repository_names import backups_title
 from pgstead.agent.common.units import counted, format_size, some
 from pgstead.cli.arguments import (
     DEFAULT_FILE,
@@ -23,7 +24,6 @@ from pgstead.cli.arguments import (
     find_file,
     moment_of,
 )
-from pgstead.cli.etcd import show_snapshots
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling, warn
 from pgstead.errors import SpecError
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from rich.console import Console
+    from rich.table import Table
 
     from pgstead.clusters.backups.catalog import Backups
     from pgstead.clusters.backups.etcd_snapshots import Snapshots
@@ -142,13 +143,11 @@ def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
         elif isinstance(one, Backups):
             _show(one, out())
         else:
-            show_snapshots(one, out())
+            _show_snapshots(one, out())
 
 
 def _show(found: Backups, console: Console) -> None:
-    from rich.table import Table  # noqa: PLC0415 - start-up time
-
-    from pgstead.clusters.backups.catalog import restorable, warnings  # noqa: PLC0415
+    from pgstead.clusters.backups.catalog import restorable, warnings  # noqa: PLC0415 - start-up time
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
 
     console.print(f"{found.title}:", style="bold")
@@ -157,11 +156,7 @@ def _show(found: Backups, console: Console) -> None:
             "  none while it follows another site" if found.follows else "  no backup yet"
         )
     else:
-        table = Table(box=None, padding=(0, 1, 0, 2), header_style="dim")
-        for column in ("backup", "type", "begin", "end"):
-            table.add_column(column, no_wrap=True)
-        for column in ("data", "stored"):
-            table.add_column(column, justify="right", no_wrap=True)
+        table = _table(("backup", "type", "begin", "end"), ("data", "stored"))
         for one in found.taken:
             sizes = (format_size(one.size), format_size(one.stored))
             kind = f"{one.kind}*" if one.damaged else one.kind
@@ -180,6 +175,31 @@ def _show(found: Backups, console: Console) -> None:
     if found.failed:
         console.print(f"  the last backup failed: {found.failed}", style="red")
     _show_verified(found, console)
+
+
+def _show_snapshots(found: Snapshots, console: Console) -> None:
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
+
+    console.print(f"{backups_title(f'{found.target} (etcd)', found.repository)}:", style="bold")
+    if found.taken:
+        table = _table(("snapshot", "taken"), ("revision", "stored"))
+        for one in found.taken:
+            table.add_row(one.label, shown(one.end), str(one.revision), format_size(one.stored))
+        console.print(table)
+        console.print("  `pgstead etcd restore --to TIME` goes back to one of them")
+    else:
+        console.print("  no snapshot yet")
+    if found.failed:
+        console.print(f"  the last snapshot failed: {found.failed}", style="red")
+
+
+def _table(names: Sequence[str], figures: Sequence[str]) -> Table:
+    from rich.table import Table  # noqa: PLC0415 - start-up time
+
+    table = Table(box=None, padding=(0, 1, 0, 2), header_style="dim")
+    for column in (*names, *figures):
+        table.add_column(column, justify="right" if column in figures else "left", no_wrap=True)
+    return table
 
 
 def _show_verified(found: Backups, console: Console) -> None:
@@ -406,8 +426,12 @@ def _talk() -> Talk:
 
 
 def _show_restored(done: Sequence[Restored], form: Format) -> None:
+    from pgstead.operations.backups.restore_request import invalid_databases, warnings  # noqa: PLC0415
+
     for one in done:
-        _show_lacking(one)
+        warn(warnings(one))
+        for error in invalid_databases(one):
+            say(f"error: {error.message}\nhint: {error.hint}")
     if form is Format.JSON:
         print_json(asdict(done[0]) if done else {})
         return
@@ -418,14 +442,6 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
         out().print(f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s{but}")
         if one.kept:
             out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
-
-
-def _show_lacking(done: Restored) -> None:
-    from pgstead.operations.backups.restore_request import invalid_databases, warnings  # noqa: PLC0415
-
-    warn(warnings(done))
-    for error in invalid_databases(done):
-        say(f"error: {error.message}\nhint: {error.hint}")
 
 
 def restore_point(

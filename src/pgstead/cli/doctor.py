@@ -76,9 +76,7 @@ def _show(findings: Sequence[Finding], console: Console) -> None:
     from rich.table import Table  # noqa: PLC0415 - start-up time
     from rich.text import Text  # noqa: PLC0415
 
-    table = Table(box=None)
-    for column in ("", "what", "found", "version", "where"):
-        table.add_column(column)
+    table = Table("", "what", "found", "version", "where", box=None)
     good, bad = ("ok", "no") if console.options.ascii_only else ("✓", "✗")
     for one in findings:
         mark = Text(good, style="green") if one.ok else Text(bad, style="red")

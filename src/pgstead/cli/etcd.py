@@ -1,4 +1,4 @@
-"""Commands for etcd: defrag, recover, restore; and how its snapshots are listed."""
+"""Commands for etcd: defrag, recover, restore."""
 
 from __future__ import annotations
 
@@ -7,16 +7,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pgstead.agent.backups.repository_names import backups_title
 from pgstead.agent.common.units import format_size
 from pgstead.cli.arguments import DEFAULT_FILE, Output, Repository, StackFile, Yes, moment_of
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
-    from pgstead.clusters.backups.etcd_snapshots import Snapshots
     from pgstead.operations.backups.etcd_restore import Restoring
     from pgstead.operations.etcd_defrag import Defragmented
     from pgstead.operations.etcd_recovery import Recovery
@@ -167,26 +163,3 @@ WATCHERS = (
     "This etcd cannot tell clients that keys went back (3.4.27, 3.5.10 and newer can): restart"
     " clients that watch keys or cache them."
 )
-
-
-def show_snapshots(found: Snapshots, console: Console) -> None:
-    """Print a cluster's snapshots as a table."""
-    from rich.table import Table  # noqa: PLC0415 - start-up time
-
-    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
-
-    console.print(f"{backups_title(f'{found.target} (etcd)', found.repository)}:", style="bold")
-    if found.taken:
-        table = Table(box=None, padding=(0, 1, 0, 2), header_style="dim")
-        for column in ("snapshot", "taken"):
-            table.add_column(column, no_wrap=True)
-        for column in ("revision", "stored"):
-            table.add_column(column, justify="right", no_wrap=True)
-        for one in found.taken:
-            table.add_row(one.label, shown(one.end), str(one.revision), format_size(one.stored))
-        console.print(table)
-        console.print("  `pgstead etcd restore --to TIME` goes back to one of them")
-    else:
-        console.print("  no snapshot yet")
-    if found.failed:
-        console.print(f"  the last snapshot failed: {found.failed}", style="red")

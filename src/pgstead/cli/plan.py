@@ -45,7 +45,7 @@ def plan(
             save(session, made, plan_file, recreate=recreate or ())
         found = report(session, made)
     if form is Format.JSON:
-        print_json(plan_view.report_as_json(found))
+        print_json(plan_view.as_json(found))
     else:
         if settings:
             plan_view.show_settings(found.tunings, out())

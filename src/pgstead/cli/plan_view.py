@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from rich.console import Console
 from rich.text import Text
 
-from pgstead.cli.status_view import show_versions
+from pgstead.cli.status_view import version_lines
 from pgstead.clusters.losses import Loss, Writes
 from pgstead.engine import plan_words
 from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
@@ -42,20 +42,12 @@ WRITES = {
 def show_report(report: PlanReport, console: Console) -> None:
     """Print the plan, then the advice on versions, fast failover and sized settings."""
     show(report.plan, console, report.uses, report.losses)
-    show_versions(report.older_versions, console)
+    for line in version_lines(report.older_versions):
+        console.print(line)
     for sentence in report.fast_failover_obstacles:
         console.print(Text(sentence, style="yellow"))
     for sentence in report.tuning_offers:
         console.print(Text(sentence))
-
-
-def report_as_json(report: PlanReport) -> dict[str, Any]:
-    return {
-        **as_json(report.plan, report.requests, report.uses, report.losses),
-        "versions": list(report.older_versions),
-        "fast_failover": list(report.fast_failover_obstacles),
-        "tuning": [tuning_as_json(one) for one in report.tunings],
-    }
 
 
 def show(
@@ -190,22 +182,15 @@ def _host(change: Change) -> str:
     return str(change.resource.place.get("host", "")) if change.resource else ""
 
 
-def as_json(
-    plan: Plan,
-    requests: int | None = None,
-    uses: Footprint | None = None,
-    losses: Sequence[Loss] = (),
-) -> dict[str, Any]:
-    """The plan as one document: `{"changes": [...], "summary": ...}`.
-
-    `requests` is how many API requests it took, for a stack in a cloud.
-    """
+def as_json(report: PlanReport) -> dict[str, Any]:
+    """The plan and its advice as one document; only a stack in a cloud has `api_requests`."""
+    plan = report.plan
     return {
-        **({} if requests is None else {"api_requests": requests}),
+        **({} if report.requests is None else {"api_requests": report.requests}),
         "summary": plan.summary,
         "pending": len(plan.pending),
-        "uses": asdict(uses) if uses else None,
-        "losses": [{**asdict(one), "survived": one.survived} for one in losses],
+        "uses": asdict(report.uses) if report.uses else None,
+        "losses": [{**asdict(one), "survived": one.survived} for one in report.losses],
         "clients": _impacts(plan.impacts),
         "notes": [
             f"{change.address} {reason}"
@@ -214,6 +199,9 @@ def as_json(
             for reason in change.reasons
         ],
         "changes": [_json(change) for change in plan.changes if change.action is not Action.NONE],
+        "versions": list(report.older_versions),
+        "fast_failover": list(report.fast_failover_obstacles),
+        "tuning": [tuning_as_json(one) for one in report.tunings],
     }
 
 

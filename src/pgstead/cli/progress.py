@@ -109,20 +109,13 @@ def _print_waits(console: Console, now: Now, waits: Iterable[Wait]) -> None:
             console.print(Text(f"{words(wait)}, {_in_words(wait.waited)} so far"))
 
 
-class PlainWaits:
-    """Prints a line now and then for each long wait."""
-
-    def __init__(self, console: Console) -> None:
-        self._console = console
-        self._now = Now()
-
-    def tick(self) -> None:
-        """Print the waits that are due for another line, unless an apply shows its progress."""
-        if _screen.acquire(blocking=False):
-            try:
-                _print_waits(self._console, self._now, under_way())
-            finally:
-                _screen.release()
+def print_plain_waits(console: Console, now: Now) -> None:
+    """Print the waits that are due for another line, unless an apply shows its progress."""
+    if _screen.acquire(blocking=False):
+        try:
+            _print_waits(console, now, under_way())
+        finally:
+            _screen.release()
 
 
 class _Progress:
@@ -278,8 +271,8 @@ def long_waits(console: Console) -> AbstractContextManager[None]:
     """Show every long wait of a command, unless `progress` does so."""
     if console.is_terminal:
         return _ticking(partial(_show_waits, console))
-    plain = PlainWaits(console)
-    return _ticking(lambda _end: plain.tick())
+    now = Now()
+    return _ticking(lambda _end: print_plain_waits(console, now))
 
 
 def _show_waits(console: Console, end: threading.Event) -> None:

@@ -63,7 +63,7 @@ def _below(status: Status) -> Iterator[Text]:
         yield Text(sentence, style="dim")
     for sentence in (*status.upgrade, *status.imports):
         yield Text(sentence, style="yellow")
-    yield from _versions(status.versions)
+    yield from version_lines(status.versions)
     yield from _agents(status)
     events = [(one.at, "sentinel", one.kind.value, one.text) for one in status.events]
     events += [
@@ -90,13 +90,8 @@ def _agents(status: Status) -> Iterator[Text]:
         yield Text(sentence, style="yellow" if isinstance(sentence, Finding) else "dim")
 
 
-def show_versions(sentences: Sequence[str], console: Console) -> None:
-    """Print which servers run older versions, and what to do."""
-    for line in _versions(sentences):
-        console.print(line)
-
-
-def _versions(sentences: Sequence[str]) -> Iterator[Text]:
+def version_lines(sentences: Sequence[str]) -> Iterator[Text]:
+    """Which servers run older versions, and what to do."""
     for sentence in sentences:
         yield Text(sentence, style="yellow")
     if not all(isinstance(sentence, Finding) for sentence in sentences):

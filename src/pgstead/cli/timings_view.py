@@ -62,9 +62,8 @@ def _faults(report: Report) -> Table:
     for fault, bound in report.faults.items():
         if faster := report.with_agents.get(fault):
             table.add_row(Text(fault), Text(_seconds(faster)), Text(faster.reason))
-            table.add_row(*map(Text, ("  without agents", _seconds(bound), bound.reason)))
-            continue
-        table.add_row(Text(fault), Text(_seconds(bound)), Text(bound.reason))
+        label = "  without agents" if faster else fault
+        table.add_row(Text(label), Text(_seconds(bound)), Text(bound.reason))
     return table
 
 

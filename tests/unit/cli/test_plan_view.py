@@ -9,6 +9,7 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Action, Change, Difference, Plan
 from pgstead.engine.resource import Attribute, Present, Recorded, Resource, Unknown, Value
 from pgstead.machine import OnChange
+from support.plan_json import plan_json
 
 
 def shown(*differences: Difference) -> list[str]:
@@ -61,7 +62,7 @@ def test_a_machine_that_is_out_of_reach_is_told_of_once() -> None:
 
 def test_a_program_is_told_every_attribute_that_was_not_seen() -> None:
     silent = Unknown(SILENT)
-    (change,) = plan_view.as_json(half_seen(one=silent, two=silent))["changes"]
+    (change,) = plan_json(half_seen(one=silent, two=silent))["changes"]
     assert change["unseen"] == [
         {"key": "one", "label": "file one", "reason": SILENT},
         {"key": "two", "label": "file two", "reason": SILENT},
@@ -79,5 +80,5 @@ def test_what_differs_is_told_beside_what_was_not_seen() -> None:
 
 
 def test_a_program_is_told_what_a_cloud_was_asked() -> None:
-    assert plan_view.as_json(Plan(()), 15)["api_requests"] == 15
-    assert "api_requests" not in plan_view.as_json(Plan(())), "where there is no cloud"
+    assert plan_json(Plan(()), 15)["api_requests"] == 15
+    assert "api_requests" not in plan_json(Plan(())), "where there is no cloud"

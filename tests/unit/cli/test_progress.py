@@ -193,11 +193,11 @@ def test_an_apply_takes_the_terminal_over_from_a_wait(impatient: None) -> None:
 
 def test_only_an_urgent_wait_is_printed_after_its_first_second() -> None:
     out = io.StringIO()
-    plain = module.PlainWaits(Console(file=out))
+    console, now = Console(file=out), module.Now()
     with waiting_for("long transactions to end", 4) as shown:
         shown.began -= 1.5
-        plain.tick()
+        module.print_plain_waits(console, now)
         assert not out.getvalue()
         shown.is_urgent = True
-        plain.tick()
+        module.print_plain_waits(console, now)
     assert out.getvalue().startswith("waiting for long transactions to end")

@@ -21,6 +21,7 @@ from pgstead.operations.callbacks import Asking
 from pgstead.operations.client_impact import of_upgrade
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
+from support.plan_json import plan_json
 from support.planned_changes import MEMBERS, NEW_PATRONI, Planned, cluster, differing, planned
 
 
@@ -62,7 +63,7 @@ def test_each_change_has_a_few_words_and_each_sentence_comes_once(raised: Planne
         ),
         "  Readers of shop are drained from a standby for some seconds; those that stay reconnect.",
     ]
-    document = plan_view.as_json(plan)
+    document = plan_json(plan)
     assert [one["kind"] for one in document["clients"]] == ["readers", "switchover"]
     (leader,) = (one for one in document["changes"] if one["address"] == "machine.postgres-1")
     assert leader["clients"] == document["clients"]

@@ -21,6 +21,7 @@ from pgstead.platforms.libvirt.connection import HostDown
 from pgstead.platforms.libvirt.platform import LibvirtPlatform
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
 from support.machines import machine
+from support.plan_json import plan_json
 
 HERE = {"uri": "test:///default", "pool": "default-pool"}
 DOWN = {"uri": "qemu+unix:///system?socket=/nowhere"}
@@ -62,7 +63,7 @@ def test_the_plan_says_who_goes_where(platform: LibvirtPlatform) -> None:
         "+ machine.three create on a",
         "? machine.two postponed",
     ]
-    changes = plan_view.as_json(plan)["changes"]
+    changes = plan_json(plan)["changes"]
     assert {one["address"]: one["host"] for one in changes} == {
         "machine.one": "a",
         "machine.two": "b",
