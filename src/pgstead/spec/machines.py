@@ -84,7 +84,7 @@ class Sizes(Model):
         None,
         ge=1,
         le=65536,
-        description="Size of the system disk, in GiB; by default platform.os_size, or",
+        description=f"Size of the system disk, in GiB; by default platform.os_size, or {_OS_SIZE}.",
     )
     image: Line | None = Field(
         None, description="Image that the system disk is cloned from; by default platform.image."
