@@ -39,7 +39,7 @@ pytestmark = [
     pytest.mark.exhaustive,
     pytest.mark.virtual,
     pytest.mark.skipif(bool(REASONS), reason="; ".join(REASONS)),
-    pytest.mark.timeout(1200),
+    pytest.mark.timeout(3600),  # the first test also builds the image
 ]
 
 REGISTRY = "10.77.0.1"

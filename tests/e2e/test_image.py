@@ -28,8 +28,8 @@ from pgstead.waiting import wait
 ADDRESS = "127.88.3.8"
 EMULATOR = find("qemu-system-x86_64")
 FIRMWARE = Path("/usr/share/OVMF/OVMF_CODE_4M.fd")
-BOOT_SECONDS = 300
-"""Emulated, on a machine that does other work too; alone it takes less than a minute."""
+BOOT_SECONDS = 1200
+"""Under emulation, a boot takes from one minute to more than five."""
 
 GROWN = 6
 """GiB of the disk that is made of the image, which is smaller."""
@@ -40,7 +40,7 @@ pytestmark = [
     pytest.mark.real,
     pytest.mark.exhaustive,
     pytest.mark.virtual,
-    pytest.mark.timeout(1200),
+    pytest.mark.timeout(3600),  # the first test also builds the image
     pytest.mark.skipif(bool(LACKING), reason=f"not installed: {', '.join(LACKING)}"),
 ]
 
