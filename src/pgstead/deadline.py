@@ -101,6 +101,7 @@ now = _Clock().now
 @dataclass(slots=True)
 class _Deadline:
     end: float
+    stretch: int
 
 
 _current = contextvars.ContextVar[_Deadline | None]("deadline", default=None)
@@ -121,6 +122,11 @@ def real_seconds(seconds: float) -> float:
     return seconds / _speed()
 
 
+def stretch() -> int:
+    """The factor for the timeout of each login and request, where servers may be slow."""
+    return deadline.stretch if (deadline := _current.get()) else 1
+
+
 def is_set() -> bool:
     """Whether the caller has a deadline."""
     return math.isfinite(left())
@@ -139,13 +145,13 @@ def renew(seconds: float) -> None:
 
 
 @contextmanager
-def within(seconds: float = math.inf, *, share: float = 1.0) -> Iterator[None]:
+def within(seconds: float = math.inf, *, share: float = 1.0, slower: int = 1) -> Iterator[None]:
     """Set a deadline: after so many `seconds`, or that `share` of the time left if it is less.
 
-    A share leaves time for the steps that follow.
+    A share leaves time for the steps that follow. Servers may be `slower` by that factor.
     """
     is_outermost = not is_set()
-    token = _current.set(_Deadline(now() + min(seconds, share * left())))
+    token = _current.set(_Deadline(now() + min(seconds, share * left()), slower * stretch()))
     try:
         yield
     except Expired:
@@ -160,7 +166,7 @@ class Question(Generic[T]):
     """Calls `ask` in a thread, under the caller's deadline or an earlier one as for `within`."""
 
     def __init__(self, ask: Callable[[], T], seconds: float = math.inf, share: float = 1.0) -> None:
-        self._deadline = _Deadline(now() + min(seconds, share * left() - _MARGIN))
+        self._deadline = _Deadline(now() + min(seconds, share * left() - _MARGIN), stretch())
         self._future: Future[T] = Future()
         self._is_late = False
         # A daemon: the threads of an executor would keep the process from ending.

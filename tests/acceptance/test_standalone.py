@@ -62,6 +62,7 @@ def test_a_standalone_server_from_up_to_destroy(stack: Stack, tmp_path: Path) ->
     """Each step changes the server that the step before it has left."""
     it_is_whole_and_reached_as_printed(stack)
     it_is_verified_in_full(stack, tmp_path)
+    only_a_status_that_waits_bears_slow_logins(stack)
     a_parameter_is_changed_by_a_reload_where_that_is_enough(stack)
     a_new_password_works_and_the_old_one_does_not(stack)
     a_certificate_is_renewed_without_a_restart(stack)
@@ -98,6 +99,18 @@ def it_is_verified_in_full(stack: Stack, tmp_path: Path) -> None:
             psycopg.connect(dsn, **words)
     with pytest.raises(psycopg.OperationalError, match="no encryption"):
         psycopg.connect(dsn, sslmode="disable")
+
+
+def only_a_status_that_waits_bears_slow_logins(stack: Stack) -> None:
+    with psycopg.connect(stack.dsn("--admin"), autocommit=True) as admin:
+        admin.execute("ALTER SYSTEM SET pre_auth_delay = 4")
+        admin.execute("SELECT pg_reload_conf()")
+        eventually(lambda: admin.execute("SHOW pre_auth_delay").fetchone() == ("4s",))
+        assert "db: does not answer" in stack.status(code=1)["problems"][0]
+        stack.becomes_whole(180)
+        admin.execute("ALTER SYSTEM RESET pre_auth_delay")
+        admin.execute("SELECT pg_reload_conf()")
+        eventually(lambda: admin.execute("SHOW pre_auth_delay").fetchone() == ("0",))
 
 
 def a_parameter_is_changed_by_a_reload_where_that_is_enough(stack: Stack) -> None:

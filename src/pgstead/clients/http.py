@@ -20,6 +20,7 @@ from typing import Any
 
 from pgstead.clients.tls import client_context
 from pgstead.connection import host_port
+from pgstead.deadline import stretch
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
 
@@ -89,10 +90,11 @@ class Https:
 
         Raises `Unreachable` if there is none.
         """
+        server = replace(self, timeout=(timeout or self.timeout) * stretch())
         if _idle is not None and timeout in (None, self.timeout):
-            with _idle.borrowed(self) as kept:
+            with _idle.borrowed(server) as kept:
                 return kept.ask(method, path, body, headers=headers)
-        with closing(KeptHttps(replace(self, timeout=timeout or self.timeout))) as once:
+        with closing(KeptHttps(server)) as once:
             return once.ask(method, path, body, headers=headers)
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pgstead.agent.common.units import counted
 from pgstead.agent.pooler.console import count_pools, former_processes
 from pgstead.clients.postgres import Login, verified
+from pgstead.deadline import stretch
 from pgstead.errors import ClientError, NotReady
 from pgstead.pem_files import pem_file
 from pgstead.waiting import wait
@@ -94,7 +95,7 @@ class Console:
         connection = self._connection
         try:
             connection.send_query(command.encode())  # the console knows the simple protocol only
-            result, *_ = iter(lambda: self._result(seconds), None)
+            result, *_ = iter(lambda: self._result(seconds * stretch()), None)
         except psycopg.Error as error:
             raise ClientError(f"{self._login}: {str(error).splitlines()[0]}") from None
         if result.error_message:

@@ -12,11 +12,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
 
 from pgstead import deadline
+from pgstead.clients.postgres import CONNECT_SECONDS, Login, verified
 from pgstead.clusters import condition
 from pgstead.deadline import Question
 from pgstead.engine.state import keepers
@@ -211,8 +213,30 @@ def test_waiting_gives_a_slow_stack_more_time_at_each_look(monkeypatch: pytest.M
     monkeypatch.setattr(waits, "status", slow)
     monkeypatch.setattr(waits, "BETWEEN_LOOKS", 0.0)
     monkeypatch.setattr(deadline, "now", lambda: sum(allowed))  # each look takes all of its time
+    monkeypatch.setattr(waits, "time", SimpleNamespace(monotonic=deadline.now))
     assert status.status_once_whole(None, 3600).whole  # type: ignore[arg-type]
     assert allowed == [factor * deadline.SECONDS for factor in (1, 2, 4)]
+
+
+@pytest.mark.parametrize(("seconds", "expected"), [(3600, [3, 6, 12, 12]), (10, [3, 3, 3, 3])])
+def test_waiting_gives_each_login_more_time_as_far_as_the_look_has_it(
+    monkeypatch: pytest.MonkeyPatch, seconds: int, expected: list[int]
+) -> None:
+    timeouts: list[int] = []
+
+    def time_out(_: object) -> Status:
+        login = Login("127.0.0.2", 5432, "postgres", "", "")
+        asked = Question(lambda: verified(login, "ca.crt", CONNECT_SECONDS))
+        timeouts.append(asked.answer()["connect_timeout"])
+        return Status("slow", "memory", (), () if timeouts[3:] else ("late",))
+
+    monkeypatch.setattr(waits, "status", time_out)
+    monkeypatch.setattr(waits, "BETWEEN_LOOKS", 0.0)
+    monkeypatch.setattr(deadline, "SECONDS", 11.0)
+    monkeypatch.setattr(waits, "time", SimpleNamespace(monotonic=lambda: sum(timeouts)))
+    status.status_once_whole(None, seconds)  # type: ignore[arg-type]
+    assert timeouts == expected
+    assert deadline.stretch() == 1
 
 
 def test_a_state_that_hangs_is_an_error_of_the_command_and_of_the_console(

@@ -14,6 +14,7 @@ from pgstead.agent.postgres.reserve import (
     PASSING_REFUSALS,
 )
 from pgstead.connection import host_port
+from pgstead.deadline import stretch
 from pgstead.errors import ClientError, NotReady
 from pgstead.waiting import wait
 
@@ -68,7 +69,7 @@ def verified(login: Login, ca: str, seconds: int) -> dict[str, Any]:
         "sslmode": "verify-full",
         "sslrootcert": ca,
         "sslcert": "/nonexistent",  # never a certificate that lies in the home folder
-        "connect_timeout": seconds,
+        "connect_timeout": seconds * stretch(),
     }
 
 

@@ -24,21 +24,27 @@ SERVING = 90.0
 BETWEEN_LOOKS = 0.5
 """Seconds between two checks while waiting for a stack. Each check asks every member."""
 
+_SLOWEST = 4
+"""The largest factor for timeouts. A dead machine holds up each check for that long."""
+
 
 def status_once_whole(session: Session, seconds: float) -> Status:
     """The status once the stack is healthy, or after so many seconds.
 
-    A check that took most of its time doubles the time of the next, since the stack may be slow.
+    A check that took a quarter of its time, as one timed-out login does, doubles the time and the
+    timeouts of the next. The stack may be slow, and the check's own questions load its machines.
     Raises `StateError` if the stack never came up.
     """
     allowed, end = deadline.SECONDS, time.monotonic() + seconds + deadline.SECONDS
 
     def look_once() -> Status:
         nonlocal allowed
-        with deadline.within(min(allowed, end - time.monotonic())):
+        began = time.monotonic()
+        limit = min(allowed, end - began)
+        with deadline.within(limit, slower=max(1, min(int(limit / deadline.SECONDS), _SLOWEST))):
             seen = status(session)
-            if deadline.left() < allowed / 2:
-                allowed *= 2
+        if time.monotonic() - began > allowed / 4:
+            allowed *= 2
         return seen
 
     return latest(
