@@ -25,7 +25,7 @@ from pgstead.platforms.cloud_init.first_boot import Access
 from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.cloud_init.script import FAILED, SCRIPT
 from pgstead.platforms.openstack import user_data
-from pgstead.spec.stack import MemoryPlatform
+from pgstead.spec.settings import MemoryPlatform
 from pgstead.timings.fast_failover import obstacle
 from support.agent_package import joined_files, undefined_names
 from support.dummy_guest import cloud_configs
