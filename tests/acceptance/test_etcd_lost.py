@@ -66,7 +66,7 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
         assert all(stack.plan()[f"machine.{each}"]["action"] == "refuse" for each in ETCD)
         changed = stack.up("--recreate", name)["changed"]
         assert {name, *(f"machine.{each}" for each in ETCD)} <= set(changed)
-        assert stack.status()["whole"]
+        stack.status(code=0)
         ledger.goes_on()
     assert stack.plan() == {}
     assert stack_members.started() == started

@@ -7,7 +7,7 @@ on, so the operator's has none and users come by name and password.
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -330,16 +330,20 @@ class EtcdClient:
     def _ask(self, method: str, path: str, body: object, token: str | None = None) -> Answer:
         headers = {**THROUGH_GATEWAY, **({"Authorization": token} if token else {})}
         failures = []
-        for host, port in self.endpoints:
-            server = Https(host, port, self.tls, self.timeout)
+        for ask in self._servers():
             try:
-                return server.ask(method, path, body, headers=headers)
+                return ask(method, path, body, headers=headers)
             except Unreachable as error:
                 failures.append(error.message)
         raise Unreachable(
             "etcd does not answer: " + "; ".join(failures),
             hint="see `pgstead status` and the members' logs",
         )
+
+    def _servers(self) -> Iterator[Callable[..., Answer]]:
+        """How to ask each member, in order. The sentinel's `LastingEtcd` overrides this."""
+        for host, port in self.endpoints:
+            yield Https(host, port, self.tls, self.timeout).ask
 
 
 def _parsed(answer: Answer) -> dict[str, Any]:

@@ -1,11 +1,13 @@
 """The transactions with which a sentinel writes: what they compare, and what they change."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.clients.etcd import encoded
+from pgstead.clients.http import Answer, KeptHttps, Unreachable
 from pgstead.membership import TlsClient
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target
@@ -111,3 +113,27 @@ def test_the_member_that_did_not_answer_is_asked_last() -> None:
     next(asked)
     del asked
     assert client.endpoints == [("two", 2), ("three", 3), ("one", 1)]
+
+
+def test_a_silent_member_is_asked_last_and_a_login_is_dropped_when_all_are_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    silent, asked = {"127.9.0.8"}, []
+
+    def ask(kept: KeptHttps, *_: object, **__: object) -> Answer:
+        asked.append(kept.server.host)
+        if kept.server.host in silent:
+            raise Unreachable("timed out")
+        return Answer("etcd", 200, "{}")
+
+    monkeypatch.setattr(KeptHttps, "ask", ask)
+    client = Store(replace(TARGET, endpoints=(("127.9.0.8", 2379), *TARGET.endpoints)), "me").client
+    client.token.text = "old"
+    for _ in range(2):
+        client.call("/v3/kv/range", {})
+    assert asked == ["127.9.0.8", "127.9.0.9", "127.9.0.9"]
+    assert client.token.text == "old"
+    silent.add("127.9.0.9")
+    with pytest.raises(Unreachable):
+        client.call("/v3/kv/range", {})
+    assert client.token.text is None
