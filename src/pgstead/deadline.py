@@ -145,13 +145,13 @@ def renew(seconds: float) -> None:
 
 
 @contextmanager
-def within(seconds: float = math.inf, *, share: float = 1.0, slower: int = 1) -> Iterator[None]:
+def within(seconds: float = math.inf, *, share: float = 1.0, stretched: int = 0) -> Iterator[None]:
     """Set a deadline: after so many `seconds`, or that `share` of the time left if it is less.
 
-    A share leaves time for the steps that follow. Servers may be `slower` by that factor.
+    A share leaves time for the steps that follow. `stretched` replaces the caller's `stretch()`.
     """
     is_outermost = not is_set()
-    token = _current.set(_Deadline(now() + min(seconds, share * left()), slower * stretch()))
+    token = _current.set(_Deadline(now() + min(seconds, share * left()), stretched or stretch()))
     try:
         yield
     except Expired:

@@ -107,7 +107,7 @@ def only_a_status_that_waits_bears_slow_logins(stack: Stack) -> None:
         admin.execute("SELECT pg_reload_conf()")
         eventually(lambda: admin.execute("SHOW pre_auth_delay").fetchone() == ("4s",))
         assert "db: does not answer" in stack.status(code=1)["problems"][0]
-        stack.becomes_whole(180)
+        assert "shorter `connect_timeout`" in stack.status("--wait", "180", code=0)["notices"][-1]
         admin.execute("ALTER SYSTEM RESET pre_auth_delay")
         admin.execute("SELECT pg_reload_conf()")
         eventually(lambda: admin.execute("SHOW pre_auth_delay").fetchone() == ("0",))

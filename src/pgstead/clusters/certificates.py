@@ -10,6 +10,7 @@ from pgstead.agent.certificates.presented import Validity, presented_validity
 from pgstead.agent.common.wait import in_time
 from pgstead.certificates import read
 from pgstead.clients.tls import unverified_context
+from pgstead.deadline import stretch
 from pgstead.machine import Machine
 from pgstead.membership import (
     EtcdMember,
@@ -25,13 +26,13 @@ SECONDS = 3.0
 
 def look(machines: Iterable[Machine]) -> dict[str, Validity]:
     """Each machine's certificate that expires first; nothing if none of its servers answers."""
-    machines = tuple(machines)
+    machines, seconds = tuple(machines), SECONDS * stretch()
     asked = {
-        f"{one.name} {port}": partial(_presented, one.address, port, client)
+        f"{one.name} {port}": partial(_presented, one.address, port, client, seconds)
         for one in machines
         for port, client in _ports(one)
     }
-    answers = in_time(asked, SECONDS)
+    answers = in_time(asked, seconds)
     found: dict[str, Validity] = {}
     for one in machines:
         shown = [each for port, _ in _ports(one) if (each := answers.get(f"{one.name} {port}"))]
@@ -56,10 +57,10 @@ def _ports(machine: Machine) -> list[tuple[int, TlsClient | None]]:
     return [(port, client) for port, client in found if port]
 
 
-def _presented(host: str, port: int, client: TlsClient | None) -> Validity | None:
+def _presented(host: str, port: int, client: TlsClient | None, seconds: float) -> Validity | None:
     with suppress(OSError):
         context = unverified_context(client)
-        return presented_validity((host, port), context, SECONDS, postgres=client is None)
+        return presented_validity((host, port), context, seconds, postgres=client is None)
     return None
 
 

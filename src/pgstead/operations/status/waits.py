@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
+from dataclasses import replace
 
 from pgstead import deadline
-from pgstead.agent.alerts.finding import DOWN
+from pgstead.agent.alerts.finding import DOWN, NOTICE, Finding
 from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.clients.postgres import CONNECT_SECONDS
 from pgstead.clusters import condition, services, work
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.succession import read_awaited
@@ -41,11 +43,17 @@ def status_once_whole(session: Session, seconds: float) -> Status:
         nonlocal allowed
         began = time.monotonic()
         limit = min(allowed, end - began)
-        with deadline.within(limit, slower=max(1, min(int(limit / deadline.SECONDS), _SLOWEST))):
+        stretch = max(1, min(int(limit / deadline.SECONDS), _SLOWEST))
+        with deadline.within(limit, stretched=stretch):
             seen = status(session)
-        if time.monotonic() - began > allowed / 4:
+        took = time.monotonic() - began
+        if took > allowed / 4:
             allowed *= 2
-        return seen
+        if stretch == 1 or took <= CONNECT_SECONDS or not seen.whole:
+            return seen
+        text = f"this check took {took:.0f} s, and gave each login {CONNECT_SECONDS * stretch} s"
+        hint = "clients with a shorter `connect_timeout` may fail"
+        return replace(seen, notices=(*seen.notices, Finding(text, "slow", hint, severity=NOTICE)))
 
     return latest(
         look_once,
