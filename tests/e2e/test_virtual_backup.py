@@ -12,7 +12,7 @@ pytest.importorskip("pycdlib")
 
 from pgstead.image.cache import usual_image
 from pgstead.waiting import wait
-from support.virtual import EMULATED, LATE, PASSWORD, Lab, ground, lab, platform, why_not
+from support.virtual import EMULATED, PASSWORD, Lab, ground, lab, platform, why_not
 
 pytestmark = [
     pytest.mark.real,
@@ -24,6 +24,9 @@ pytestmark = [
 
 REPOSITORY = "/var/lib/postgresql/backups"
 """A folder of the machine's own disk stands in for one that others reach."""
+
+BACKUP_SECONDS = 600
+"""For a backup, and for a status that lists it. Under emulation, one check can take minutes."""
 
 
 @pytest.fixture
@@ -55,11 +58,15 @@ def up(folder: Path) -> Iterator[Lab]:
 
 def test_a_dropped_table_comes_back(up: Lab) -> None:
     file, owner = str(up.stack.file), ("single", "owner", "single")
-    wait(lambda: bool(up.stack.json("backups", file)[0]["taken"]), deadline=600, what="a backup")
+    wait(
+        lambda: bool(up.stack.json("backups", file)[0]["taken"]),
+        deadline=BACKUP_SECONDS,
+        what="a backup",
+    )
     up.query(*owner, "CREATE TABLE dropped AS SELECT 5 AS n")
     up.stack.run("restore-point", file, "before")
     up.query(*owner, "DROP TABLE dropped")
     up.stack.run("restore", file, "--to-point", "before", "--yes")
     assert up.query(*owner, "SELECT n FROM dropped") == [(5,)]
-    up.stack.becomes_whole(LATE)
+    up.stack.becomes_whole(BACKUP_SECONDS)
     assert up.plan() == {}
