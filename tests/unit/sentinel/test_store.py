@@ -105,16 +105,6 @@ def test_a_sentinel_acts_once_nobody_does_and_keeps_its_lease(
     assert calls.made[3] == ("/v3/lease/revoke", {"ID": "77"})
 
 
-def test_the_member_that_did_not_answer_is_asked_last() -> None:
-    client = Store(TARGET, "me").client
-    client.endpoints = [("one", 1), ("two", 2), ("three", 3)]
-    asked = client._servers()
-    next(asked)
-    next(asked)
-    del asked
-    assert client.endpoints == [("two", 2), ("three", 3), ("one", 1)]
-
-
 def test_a_silent_member_is_asked_last_and_a_login_is_dropped_when_all_are_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
