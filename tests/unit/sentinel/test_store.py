@@ -117,13 +117,15 @@ def test_a_silent_member_is_asked_last_and_a_login_is_dropped_when_all_are_silen
         return Answer("etcd", 200, "{}")
 
     monkeypatch.setattr(KeptHttps, "ask", ask)
-    client = Store(replace(TARGET, endpoints=(("127.9.0.8", 2379), *TARGET.endpoints)), "me").client
+    first, second, third = ((f"127.9.0.{number}", 2379) for number in (8, 9, 10))
+    client = Store(replace(TARGET, endpoints=(first, second, third)), "me").client
     client.token.text = "old"
     for _ in range(2):
         client.call("/v3/kv/range", {})
     assert asked == ["127.9.0.8", "127.9.0.9", "127.9.0.9"]
     assert client.token.text == "old"
-    silent.add("127.9.0.9")
+    assert client.endpoints == [second, third, first]
+    silent.update(("127.9.0.9", "127.9.0.10"))
     with pytest.raises(Unreachable):
         client.call("/v3/kv/range", {})
     assert client.token.text is None
