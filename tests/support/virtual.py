@@ -41,7 +41,7 @@ PATIENT = replace(WRITER, connect_timeout=20.0, pause=0.2)
 """A writer whose host has processors left for a machine that comes back, and who bears that an
 emulated one takes seconds for a connection by TLS."""
 
-LATE = 180.0
+LATE = 600.0
 """For all to answer at the same time: one that is asked while its host is busy may be late."""
 
 EMULATED: dict[str, Any] = {
