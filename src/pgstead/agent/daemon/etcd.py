@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
@@ -11,6 +12,9 @@ from pgstead.agent.daemon.web import WebLink
 
 _LOGIN_ERRORS = ("auth token", "user name is empty", "auth store is old", "permission denied")
 """After these a login helps. Without one, the gateway acts as the user of its own certificate."""
+
+_ENOUGH_SECONDS = 8.0
+"""A timeout is not doubled from here on: by default, etcd itself gives up after 7 s."""
 
 
 class EtcdValue(NamedTuple):
@@ -30,10 +34,16 @@ class Etcd:
     """Talks to one member, at first that on the host `near`. For one thread.
 
     Every method raises `OSError` if it fails; the next call then goes to another member.
+
+    A `patient` client doubles the timeout of a kind of request each time that all members have
+    failed it, until one answers in time again. A slow disk, for example, delays only writes.
     """
 
-    def __init__(self, login: EtcdLogin, near: str = "", timeout: float = 3.0) -> None:
-        self.timeout = timeout
+    def __init__(
+        self, login: EtcdLogin, near: str = "", timeout: float = 3.0, *, patient: bool = False
+    ) -> None:
+        self.timeout, self._patient = timeout, patient
+        self._failures_by_path: dict[str, int] = {}
         self.elections = 0
         """Raft's term at the last `read`."""
         self._login, self._token, self._failures = login, "", 0
@@ -148,9 +158,18 @@ class Etcd:
 
     def _post(self, path: str, body: object, token: str) -> Any:
         link, headers = self._links[0], {"Authorization": token} if token else {}
-        status, answer = link.request(
-            "POST", f"/v3/{path}", body, timeout=self.timeout, headers=headers
-        )
+        failures, began = self._failures_by_path.get(path, 0), time.monotonic()
+        timeout = self.timeout * 2 ** (failures // len(self._links))
+        try:
+            status, answer = link.request(
+                "POST", f"/v3/{path}", body, timeout=timeout, headers=headers
+            )
+        except OSError:
+            if self._patient and timeout < _ENOUGH_SECONDS:
+                self._failures_by_path[path] = failures + 1
+            raise
+        if status == 200 and time.monotonic() - began < self.timeout:  # noqa: PLR2004
+            self._failures_by_path[path] = 0
         if status != 200 or not isinstance(answer, dict) or "error" in answer:  # noqa: PLR2004
             said = answer.get("message", answer) if isinstance(answer, dict) else answer
             raise EtcdError(f"etcd at {link.place}: {said}")

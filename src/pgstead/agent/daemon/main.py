@@ -61,7 +61,7 @@ def _announce(agent: Agent, _settings: Mapping[str, Any]) -> None:
     """Keep this agent's lease, reports and events in etcd, where `status` and the others look."""
     name, trouble, renewed = agent.member.name, "", 0.0
     written: dict[str, str] = {}
-    with closing(agent.etcd()) as etcd:
+    with closing(agent.etcd(patient=True)) as etcd:
         while True:
             agent.changed.clear()
             reports = {key: one for key, one in agent.reports.items() if key != agent.task}

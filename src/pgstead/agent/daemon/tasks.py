@@ -92,11 +92,11 @@ class Agent:
         now = time.monotonic()
         return now - self._moved.setdefault(task, now)
 
-    def etcd(self, timeout: float = 3.0) -> Etcd:
+    def etcd(self, timeout: float = 3.0, *, patient: bool = False) -> Etcd:
         """A client of its own for the caller's thread."""
         if self.member.etcd is None:
             raise OSError(f"{self.member.name} has no etcd")
-        return Etcd(self.member.etcd, self.member.address, timeout)
+        return Etcd(self.member.etcd, self.member.address, timeout, patient=patient)
 
     def note(self, name: str) -> Any:
         """What `keep` stored; None if there is nothing."""

@@ -101,7 +101,7 @@ class PromotionGuard:
         assert member.etcd is not None  # noqa: S101 - only Patroni members are promoted
         self.timeline, self.backlog = 0, False
         self._member, self._roster = member, roster
-        self.etcd = Etcd(member.etcd, member.address, timeout=1.0)
+        self.etcd = Etcd(member.etcd, member.address, timeout=1.0, patient=True)
         self._own = wal_session(member)
         self._peers: dict[str, _Peer] = {}
         self.sessions: dict[str, SqlSession] = {"": self._own}

@@ -45,7 +45,7 @@ FROM pg_current_wal_flush_lsn() AS at LEFT JOIN pg_stat_replication ON flush_lsn
 
 @task("succession")
 def run_succession(agent: Agent, settings: Mapping[str, Any]) -> None:
-    with closing(agent.etcd()) as etcd:
+    with closing(agent.etcd(patient=True)) as etcd:
         succession = _Succession(agent, etcd, settings)
         while True:
             with suppress(OSError):  # `status` and the alerts name an etcd or a server that is down
