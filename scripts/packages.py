@@ -22,6 +22,7 @@ OF_TESTS = {
     "mkfs.xfs": "xfsprogs",
     "pgbouncer": "pgbouncer",
     "shellcheck": "shellcheck",
+    "strace": "strace",
     "node": "nodejs",
     "npm": "npm",
     "javac": "default-jdk-headless",

@@ -78,7 +78,7 @@ def _wait_for_complete_source(member: LocalMember, source: str) -> None:
     a witness for that member, although the former disk may have had commits that it lacks.
     """
     assert member.etcd is not None  # noqa: S101 - only Patroni members are copied
-    etcd, patroni = Etcd(member.etcd, member.address, timeout=3.0), os.getppid()
+    etcd, patroni = Etcd(member.etcd, member.address, patient=True), os.getppid()
     needed, has_said = None, False
 
     def ask(address: str) -> WalReport | Exception:
