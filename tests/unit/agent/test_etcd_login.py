@@ -107,7 +107,7 @@ def test_slow_writes_get_through_between_quick_reads_and_keep_doing_so(gateway: 
 
 @pytest.mark.parametrize(("patient", "rounds"), [(True, [1, 2, 4, 8, 8]), (False, [1] * 5)])
 def test_a_timeout_grows_only_while_all_members_fail(
-    gateway: Gateway, patient: bool, rounds: list[int]
+    gateway: Gateway, rounds: list[int], *, patient: bool
 ) -> None:
     etcd = logged_in(patient=patient)
     gateway.frozen = set(MEMBERS)
