@@ -119,6 +119,11 @@ def pause(seconds: float) -> None:
         raise Interrupted("stopped; what was done is recorded", hint=AGAIN)
 
 
+def rest_after(question_seconds: float, at_least: float) -> float:
+    """Seconds until a machine is asked again: a slow one needs its processor for the work."""
+    return max(at_least, min(4 * question_seconds, 120.0))
+
+
 def wait(
     ready: Callable[[], T | None],
     *,
@@ -183,7 +188,7 @@ def wait(
                 with suppress(PgsteadError):
                     reason = "" if is_moving and work.text else error() or failure
                     shown.reason = "; ".join(filter(None, (work.text, reason)))
-                asks_at = clock() - started + WORDS_EVERY
+                asks_at = clock() - started + rest_after(clock() - now, WORDS_EVERY)
             sleep(min(seconds, max(work.moved + deadline - now, 0.0)))
             seconds = min(seconds * 1.5, longest)
 

@@ -58,6 +58,45 @@ class Logs:
         yield from self.lines
 
 
+class Clock:
+    now = 0.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def advance(self, seconds: float) -> None:
+        self.now += seconds
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    made = Clock()
+    monkeypatch.setattr(bootstrap, "time", made)
+    monkeypatch.setattr(bootstrap, "pause", made.advance)
+    return made
+
+
+def test_a_slow_first_start_is_asked_rarely(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    reads: list[float] = []
+    checks: list[float] = []
+
+    def read_slowly(*_: object, **__: object) -> list[str]:
+        reads.append(clock.now)
+        clock.advance(15)
+        return []
+
+    monkeypatch.setattr(bootstrap.server_log, "read", read_slowly)
+    attempts = bootstrap.Attempts(cast(Platform, Logs()), ["pg-1"])
+    while clock.now < 420:
+        checks.append(clock.now)
+        attempts.check()
+        clock.advance(0.25)
+    assert checks[:3] == [0, 0.25, 0.5]
+    assert checks[-1] - checks[-2] >= 10
+    assert 5 <= len(reads) <= 6
+
+
+@pytest.mark.usefixtures("clock")
 def test_only_a_start_that_fails_now_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "LOOKS", 0.0)
     logs = Logs()

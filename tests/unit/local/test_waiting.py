@@ -153,3 +153,23 @@ def test_an_expected_error_is_the_reason_and_any_other_ends_the_wait() -> None:
     assert late.value.hint == "start it"
     with pytest.raises(ClientError):
         wait(refused, deadline=1, what="it", despite=NotReady)
+
+
+def test_a_slow_machine_is_asked_rarely_for_progress_but_always_at_the_deadline() -> None:
+    time, asked = Time(), []
+
+    def progress() -> list[Amount]:
+        asked.append(round(time.now))
+        time.now += 20
+        return []
+
+    with pytest.raises(NotReady):
+        wait(
+            lambda: None,
+            deadline=250,
+            what="it",
+            progress=progress,
+            clock=time.clock,
+            sleep=time.sleep,
+        )
+    assert asked == [3, 103, 203, 250]

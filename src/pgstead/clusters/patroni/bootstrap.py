@@ -22,6 +22,7 @@ from pgstead.machine import File, Machine, of_version, path
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user
+from pgstead.waiting import pause, rest_after
 
 BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
@@ -34,6 +35,8 @@ ends the wait at once (`Attempts`)."""
 LOOKS = 2.0
 """Seconds between two looks at the logs: the machines are busy enough."""
 
+_USUAL_SECONDS, _LONGEST_PAUSE = 30.0, 10.0
+
 
 class Attempts:
     """Watches for a failed first start while something else waits for it."""
@@ -41,11 +44,17 @@ class Attempts:
     def __init__(self, platform: Platform, machines: Iterable[str]) -> None:
         self.platform, self.machines = platform, {name: name for name in machines}
         self.known: dict[str, str] | None = None
-        self.next = time.monotonic() + LOOKS
+        self._began = time.monotonic()
+        self.next = self._began + LOOKS
 
     def check(self) -> None:
-        """Raise `NotReady`, with PostgreSQL's own words, if a start has failed meanwhile."""
-        if time.monotonic() < self.next:
+        """Raise `NotReady`, with PostgreSQL's own words, if a start has failed meanwhile.
+
+        If the start takes longer than usual, it pauses first, so that the caller asks less often.
+        """
+        if (overdue := time.monotonic() - self._began - _USUAL_SECONDS) > 0:
+            pause(min(overdue / 10, _LONGEST_PAUSE))
+        if (asked := time.monotonic()) < self.next:
             return
         logs = together(partial(server_log.read, self.platform, service="patroni"), self.machines)
         given_up = {
@@ -60,7 +69,7 @@ class Attempts:
                     f"PostgreSQL of {name} does not start: {'; '.join(words)}",
                     hint="correct it in the stack file and run `pgstead up` again",
                 )
-        self.next = time.monotonic() + LOOKS
+        self.next = time.monotonic() + rest_after(time.monotonic() - asked, LOOKS)
 
 
 def correct_settings(
