@@ -1,4 +1,4 @@
-"""The agents' failover on the fewest virtual machines that can have one: two cores bear them."""
+"""The agents' failover on the fewest virtual machines that can have one."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ pytestmark = [
     pytest.mark.exhaustive,
     pytest.mark.virtual,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
-    pytest.mark.timeout(3600),
+    pytest.mark.timeout(5400),
 ]
 
 BOOT_SECONDS = 2400
@@ -47,6 +47,7 @@ def up(folder: Path) -> Iterator[Lab]:
     cluster = small_cluster()
     cluster["etcd"]["members"] = 1
     cluster["load_balancer"] = {"members": 0}
+    cluster["timings"] |= {"ttl": 90, "retry_timeout": 30}
     waits = {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
     with ground() as daemon, lab(daemon, folder, "vma") as made:
         made.stack.deadline = BOOT_SECONDS

@@ -8,7 +8,7 @@ import secrets
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -128,8 +128,12 @@ class Stack:
         try:
             out, err = process.communicate(timeout=self.deadline)
         except BaseException:  # also the test's own time limit
+            with suppress(psutil.NoSuchProcess):  # a prefix such as nsenter forks the command
+                for child in psutil.Process(process.pid).children() if self.prefix else ():
+                    child.kill()
             process.kill()
-            process.wait()
+            with suppress(subprocess.TimeoutExpired):
+                sys.stderr.write(process.communicate(timeout=10)[1])
             raise
         return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
