@@ -119,9 +119,9 @@ def pause(seconds: float) -> None:
         raise Interrupted("stopped; what was done is recorded", hint=AGAIN)
 
 
-def rest_after(question_seconds: float, at_least: float) -> float:
+def rest_after(question_seconds: float) -> float:
     """Seconds until a machine is asked again: a slow one needs its processor for the work."""
-    return max(at_least, min(4 * question_seconds, 120.0))
+    return min(4 * question_seconds, 120.0)
 
 
 def wait(
@@ -188,7 +188,9 @@ def wait(
                 with suppress(PgsteadError):
                     reason = "" if is_moving and work.text else error() or failure
                     shown.reason = "; ".join(filter(None, (work.text, reason)))
-                asks_at = clock() - started + rest_after(clock() - now, WORDS_EVERY)
+                # Growth shows only between two readings, which must fit in before the deadline.
+                rest = min(rest_after(clock() - now), deadline / 3)
+                asks_at = clock() - started + max(rest, WORDS_EVERY)
             sleep(min(seconds, max(work.moved + deadline - now, 0.0)))
             seconds = min(seconds * 1.5, longest)
 

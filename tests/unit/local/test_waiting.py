@@ -173,3 +173,23 @@ def test_a_slow_machine_is_asked_rarely_for_progress_but_always_at_the_deadline(
             sleep=time.sleep,
         )
     assert asked == [3, 103, 203, 250]
+
+
+def test_slow_questions_leave_time_to_see_work_that_gets_on() -> None:
+    """Like `ServerWork`, it reads nothing at first, and needs two readings to see growth."""
+    time, readings = Time(), []
+
+    def progress() -> list[Amount]:
+        if time.now > 10:
+            readings.append(time.now)
+        time.now += 15
+        return [Amount("written", len(readings))] if len(readings) > 1 else []
+
+    assert wait(
+        lambda: time.now > 300,
+        deadline=60,
+        what="it",
+        progress=progress,
+        clock=time.clock,
+        sleep=time.sleep,
+    )

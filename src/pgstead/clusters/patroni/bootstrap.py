@@ -69,7 +69,7 @@ class Attempts:
                     f"PostgreSQL of {name} does not start: {'; '.join(words)}",
                     hint="correct it in the stack file and run `pgstead up` again",
                 )
-        self.next = time.monotonic() + rest_after(time.monotonic() - asked, LOOKS)
+        self.next = time.monotonic() + max(rest_after(time.monotonic() - asked), LOOKS)
 
 
 def correct_settings(
