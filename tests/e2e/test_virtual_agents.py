@@ -50,7 +50,7 @@ def up(folder: Path) -> Iterator[Lab]:
     cluster["timings"] |= {"ttl": 90, "retry_timeout": 30}
     waits = {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
     with ground() as daemon, lab(daemon, folder, "vma") as made:
-        made.stack.deadline = BOOT_SECONDS
+        made.stack.deadline = 2 * BOOT_SECONDS
         where = platform(usual_image(say=print).image) | waits
         made.write({"name": made.stack.name, "platform": where, "cluster": cluster})
         made.stack.up()

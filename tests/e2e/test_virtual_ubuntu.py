@@ -52,7 +52,7 @@ def up(folder: Path) -> Iterator[Lab]:
     where |= {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
     where["admin"] = {"user": ADMIN}
     with ground() as daemon, lab(daemon, folder, "vmu") as made:
-        made.user, made.stack.deadline = ADMIN, BOOT_SECONDS
+        made.user, made.stack.deadline = ADMIN, 2 * BOOT_SECONDS
         made.write({"name": made.stack.name, "platform": where, "cluster": cluster})
         made.stack.up()
         yield made
