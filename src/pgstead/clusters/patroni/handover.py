@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.daemon.keys import FENCED_NOTE
@@ -45,7 +45,9 @@ from pgstead.modules.patroni_server.machine import HANDOVER
 from pgstead.parallel import together
 from pgstead.reach.base import as_user
 from pgstead.reach.work import LONGEST, call_patiently
-from pgstead.waiting import wait, waiting_for
+from pgstead.waiting import pause, wait, waiting_for
+
+T = TypeVar("T")
 
 RESTART_SECONDS = 60
 
@@ -57,6 +59,10 @@ _ARCHIVE_SECONDS = 3.0
 
 _REPLAY_SECONDS = 10.0
 """Without progress."""
+
+_DECLINES = ("Switchover failed", "no good candidates have been found")
+_ATTEMPTS = 5
+"""Their pauses add up to 30 s, so the successor's guard is still ready for the last one."""
 
 _UNARCHIVED = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"
 _LAGS = """SELECT application_name, (pg_current_wal_flush_lsn() - replay_lsn)::int8,
@@ -102,6 +108,17 @@ def hand_over(
                 if GOES_ON not in error.message and not new_leader():
                     raise
 
+    def switch(program: _Program) -> tuple[float, Mapping[str, Any], str]:
+        with program.pausing_the_rest():
+            began = time.monotonic()
+            answer = program.run(by_patroni)
+            if answer.get("leader") == leader:
+                message = f"{successor} did not take over, and {leader} leads again"
+                raise NotReady(message, hint=f"see `pgstead logs {successor}`")
+            what, progress = f"{candidate or 'another member'} to lead", work.of_scope(scope)
+            after = wait(new_leader, deadline=LEADER_SECONDS, what=what, progress=progress)
+        return began, answer, after
+
     with catalog_kept(scope, standbys), ExitStack() as meanwhile:
         if successor:
             meanwhile.enter_context(drained(scope, successor))
@@ -117,14 +134,7 @@ def hand_over(
         }
         program = _Program(scope, machine, request, awaited.seconds_left, paused=view.paused)
         _get_ready(scope, standbys, successor, awaited.seconds_left)
-        with program.pausing_the_rest():
-            began = time.monotonic()
-            answer = program.run(by_patroni)
-            if answer.get("leader") == leader:
-                message = f"{successor} did not take over, and {leader} leads again"
-                raise NotReady(message, hint=f"see `pgstead logs {successor}`")
-            what, progress = f"{candidate or 'another member'} to lead", work.of_scope(scope)
-            after = wait(new_leader, deadline=LEADER_SECONDS, what=what, progress=progress)
+        began, answer, after = _despite_declines(partial(switch, program), leader, successor)
         if needs_commit and not (answer.get("seconds") or program.follows):
             _commit(scope, after)
         seconds = answer.get("seconds") or time.monotonic() - began
@@ -134,6 +144,27 @@ def hand_over(
     is_needed = view.synchronous and len(serving - {successor}) < view.node_count
     needed = f"commits needed {leader} as a standby" if is_needed and not program.follows else ""
     return HandedOver(after, seconds, tuple(ended), program.slower_since or needed)
+
+
+class _Declined(ClientError):
+    """Patroni found the successor unfit at that moment, and stopped nothing."""
+
+
+def _despite_declines(switch: Callable[[], T], leader: str, successor: str) -> T:
+    """Patroni checks a successor only once, and waits 2 s for its answer.
+
+    A member that has just come back may stream before Patroni lists it among the voters.
+    """
+    for attempt in range(_ATTEMPTS):
+        if attempt:
+            with waiting_for(f"Patroni to accept {successor}", 2**attempt):
+                pause(2**attempt)
+        with suppress(_Declined):
+            return switch()
+    raise ClientError(
+        f"Patroni does not accept {successor} as the next leader, and {leader} still leads",
+        hint=f"`pgstead status` or `pgstead logs {leader} patroni` says why",
+    )
 
 
 def restart_leader(scope: PatroniScope, machine: str) -> None:
@@ -301,7 +332,8 @@ class _Program:
             patience=self._seconds + 3 * LEADER_SECONDS,
         )
         if "refused" in answer:
-            raise ClientError(f"{self._machine}: {answer['refused']}", hint="see `pgstead status`")
+            kind = _Declined if answer["refused"].endswith(_DECLINES) else ClientError
+            raise kind(f"{self._machine}: {answer['refused']}", hint="see `pgstead status`")
         return answer
 
 

@@ -1,0 +1,60 @@
+"""Patroni accepts a switchover to a standby that is no voter, and then drops the request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from pgstead.modules.patroni_server.machine import FOLDER
+from support.ledger import writing
+from support.members import eventually, members
+from support.stack import Stack
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+
+
+@contextmanager
+def standby_without_vote(stack: Stack, leader: str) -> Iterator[str]:
+    servers = members(stack)
+    standby = next(name for name in servers.postgres if name != leader)
+    tags = Path(f"{stack.machine(standby)}{FOLDER}/zz.yml")
+    tags.write_text("tags: {nosync: true}")
+    tags.chmod(0o644)
+    try:
+        servers.api(standby).reload()
+        eventually(lambda: not servers.api(leader).cluster().member(standby).is_synchronous, 60)
+        yield standby
+    finally:
+        tags.unlink()
+        servers.api(standby).reload()
+
+
+def declines(stack: Stack, leader: str) -> int:
+    log = stack.run("logs", str(stack.file), leader, "patroni", "-n", "10000").stdout
+    return log.count("does not match with sync_standbys")
+
+
+def test_a_switchover_waits_for_its_successor_to_become_a_voter(stack: Stack) -> None:
+    leader, file = stack.leader(), str(stack.file)
+    before = declines(stack, leader)
+    with writing(stack.dsn()), ThreadPoolExecutor() as threads:
+        with standby_without_vote(stack, leader) as standby:
+            switched = threads.submit(stack.run, "switchover", file, "--to", standby, "--yes")
+            eventually(lambda: declines(stack, leader) > before, 60)
+        switched.result()
+    stack.becomes_whole()
+    assert stack.leader() == standby
+
+
+@pytest.mark.exhaustive
+def test_a_switchover_that_stays_declined_stops_no_server(stack: Stack) -> None:
+    leader, started = stack.leader(), members(stack).started()
+    with standby_without_vote(stack, leader) as standby:
+        said = stack.run("switchover", str(stack.file), "--to", standby, "--yes", code=1).stderr
+    assert f"does not accept {standby} as the next leader, and {leader} still leads" in said
+    stack.becomes_whole()
+    assert (stack.leader(), members(stack).started()) == (leader, started)
