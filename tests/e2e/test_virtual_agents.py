@@ -16,6 +16,7 @@ from pgstead.drills.agents import DrilledAgents
 from pgstead.drills.cluster import scope_of
 from pgstead.image.cache import usual_image
 from pgstead.waiting import wait
+from support.changed_image import PATRONI_FIRST, changed_image
 from support.ledger import writing
 from support.members import session_of
 from support.stack import QUICKSTART
@@ -51,7 +52,7 @@ def up(folder: Path) -> Iterator[Lab]:
     waits = {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
     with ground() as daemon, lab(daemon, folder, "vma") as made:
         made.stack.deadline = 2 * BOOT_SECONDS
-        where = platform(usual_image(say=print).image) | waits
+        where = platform(changed_image(usual_image(say=print).image, folder, PATRONI_FIRST)) | waits
         made.write({"name": made.stack.name, "platform": where, "cluster": cluster})
         made.stack.up()
         yield made
