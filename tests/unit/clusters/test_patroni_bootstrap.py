@@ -107,3 +107,18 @@ def test_only_a_start_that_fails_now_ends_the_wait(monkeypatch: pytest.MonkeyPat
     logs.lines += [FATAL, GIVEN_UP.format(9)]
     with pytest.raises(NotReady, match=r'pg-1 does not start: could not access file "nowhere"'):
         attempts.check()
+
+
+@pytest.mark.usefixtures("clock")
+def test_the_third_failure_of_patroni_itself_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bootstrap, "LOOKS", 0.0)
+    why = "canceling statement due to statement timeout"
+    failures = [[f"psycopg.errors.QueryCanceled: {why}", GIVEN_UP.format(at)] for at in range(3)]
+    logs = Logs()
+    attempts = bootstrap.Attempts(cast(Platform, logs), ["pg-1"])
+    for lines in ([], failures[0], [], failures[0], failures[1], failures[1]):
+        logs.lines = lines
+        attempts.check()
+    logs.lines = failures[2]
+    with pytest.raises(NotReady, match=f"create the cluster; on pg-1: {why}"):
+        attempts.check()

@@ -6,6 +6,7 @@ starts over, with the file as it was when Patroni itself was started.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -28,9 +29,14 @@ BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
 """Patroni's log line for a failed first start (its ha.py, `cancel_initialization`)."""
 
-FIRST_START_SECONDS = 420.0
-"""For a new cluster. initdb takes two minutes on an emulated processor; a start that has failed
-ends the wait at once (`Attempts`)."""
+FIRST_START_SECONDS = 900.0
+"""For a new cluster. One attempt takes up to four minutes on an emulated processor; starts that
+have failed end the wait at once (`Attempts`)."""
+
+_MOST_FAILURES = 3
+"""Without a complaint of PostgreSQL. A busy machine can miss Patroni's 2 s for a statement."""
+
+_EXCEPTION = re.compile(r"(?:\bpsycopg2?\.[\w.]+|\binitdb: error): (.+)")
 
 LOOKS = 2.0
 """Seconds between two looks at the logs: the machines are busy enough."""
@@ -43,8 +49,8 @@ class Attempts:
 
     def __init__(self, platform: Platform, machines: Iterable[str]) -> None:
         self.platform, self.machines = platform, {name: name for name in machines}
-        self.known: dict[str, str] | None = None
-        self._began = time.monotonic()
+        self.known: dict[str, str] = {}
+        self._began, self._failures = time.monotonic(), 0
         self.next = self._began + LOOKS
 
     def check(self) -> None:
@@ -57,17 +63,25 @@ class Attempts:
         if (asked := time.monotonic()) < self.next:
             return
         logs = together(partial(server_log.read, self.platform, service="patroni"), self.machines)
-        given_up = {
-            name: next((line for line in reversed(log) if GIVEN_UP in line), "")
+        known = self.known
+        self.known = given_up = {  # a log that cannot be read now has no news
+            name: next((line for line in log[::-1] if GIVEN_UP in line), known.get(name, ""))
             for name, log in logs.items()
         }
-        known, self.known = self.known, given_up
         for name, line in given_up.items():
-            words = server_log.why_it_ended(logs[name])
-            if known is not None and line != known[name] and words:
+            if line == known.get(name, line):
+                continue
+            self._failures += 1
+            if words := server_log.why_it_ended(logs[name]):
                 raise NotReady(
                     f"PostgreSQL of {name} does not start: {'; '.join(words)}",
                     hint="correct it in the stack file and run `pgstead up` again",
+                )
+            if self._failures >= _MOST_FAILURES:
+                why = ["no reason is known", *_EXCEPTION.findall("\n".join(logs[name]))][-1]
+                raise NotReady(
+                    f"Patroni fails again and again to create the cluster; on {name}: {why}",
+                    hint=f"see `pgstead logs {name} patroni`, and whether its machine is too busy",
                 )
         self.next = time.monotonic() + max(rest_after(time.monotonic() - asked), LOOKS)
 
