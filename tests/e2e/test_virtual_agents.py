@@ -67,7 +67,8 @@ def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) ->
         up.virsh("destroy", lost)
         goes_on(ledger)
         assert up.virsh("domstate", lost).strip() == "shut off"
-        assert any(f"deposed the leader {lost}" in one for one in _agents_did(up))
+        deposed = f"deposed the leader {lost}"
+        wait(lambda: deposed in str(_agents_did(up)), deadline=LATE, what=deposed, interval=(5, 10))
         up.stack.up()
         goes_on(ledger)
     assert up.plan() == {}
@@ -77,7 +78,8 @@ def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) ->
 
 
 def _agents_are_ready(up: Lab) -> bool:
-    agents = [one["agent"] for one in up.stack.status()["members"] if one["agent"]]
+    members = up.stack.status("--wait", str(LATE))["members"]
+    agents = [member["agent"] for member in members if member["agent"]]
     return [one["fast_failover"] for one in agents] == [True] * QUICKSTART["postgres"]["members"]
 
 
