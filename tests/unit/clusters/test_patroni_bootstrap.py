@@ -119,6 +119,6 @@ def test_the_third_failure_of_patroni_itself_ends_the_wait(monkeypatch: pytest.M
     for lines in ([], failures[0], [], failures[0], failures[1], failures[1]):
         logs.lines = lines
         attempts.check()
-    logs.lines = failures[2]
+    logs.lines = [*failures[2], "psycopg.errors.ConnectionTimeout: connection timeout expired"]
     with pytest.raises(NotReady, match=f"create the cluster; on pg-1: {why}"):
         attempts.check()

@@ -78,7 +78,8 @@ class Attempts:
                     hint="correct it in the stack file and run `pgstead up` again",
                 )
             if self._failures >= _MOST_FAILURES:
-                why = ["no reason is known", *_EXCEPTION.findall("\n".join(logs[name]))][-1]
+                before = "\n".join(logs[name]).rpartition(GIVEN_UP)[0]
+                why = ["no reason is known", *_EXCEPTION.findall(before)][-1]
                 raise NotReady(
                     f"Patroni fails again and again to create the cluster; on {name}: {why}",
                     hint=f"see `pgstead logs {name} patroni`, and whether its machine is too busy",
