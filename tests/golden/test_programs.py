@@ -130,14 +130,16 @@ class Laid:
     def _wait_ready(self, service: Service, process: subprocess.Popen[bytes], log: Path) -> None:
         probe = service.ready
         assert probe is not None
-        address = self.machine.address, probe.port
+        ports = [probe.port]
+        if isinstance(self.machine.membership, LoadBalancer):
+            ports += [5433, 8404]  # HAProxy binds one after another
 
-        def accepts() -> bool:
+        def accepts(port: int) -> bool:
             assert process.poll() is None, log.read_text()
             with closing(socket.socket()) as client:
-                return client.connect_ex(address) == 0
+                return client.connect_ex((self.machine.address, port)) == 0
 
-        wait(accepts, deadline=SECONDS, what=f"{service.name} at {address}")
+        wait(lambda: all(map(accepts, ports)), deadline=SECONDS, what=f"{service.name} on {ports}")
 
     def _token(self, kind: str, name: str) -> str:
         if kind == "path":
