@@ -243,6 +243,23 @@ def test_a_boot_that_does_not_finish_shows_the_consoles_last_lines(stack: Libvir
         run(platform.create(resource, {}))
 
 
+def test_nobody_waits_for_the_boot_of_a_machine_that_was_powered_off(stack: LibvirtStack) -> None:
+    stack.settings = {"reach": "none", "boot_deadline": 10}
+    resource = stack.resource_of(machine())
+    stack.records[ADDRESS] = Recorded(ADDRESS, "machine", {}, "creating", (), resource.place)
+    stack.enters = False
+
+    def create() -> None:
+        for step in stack.platform().create(resource, {}):
+            step.run()
+            for domain in stack.connection.listAllDomains():
+                if domain.isActive():
+                    domain.destroy()
+
+    with pytest.raises(PlatformError, match="stopped during its first boot"):
+        create()
+
+
 @pytest.mark.exhaustive
 def test_without_a_way_in_the_console_says_when_it_is_done(stack: LibvirtStack) -> None:
     (host,) = stack.platform().deployment.hosts

@@ -41,6 +41,7 @@ class RunningDomain(RunningMachine):
         """Wait until the guest's system shows a sign of life; `NotReady` has the console's end."""
 
         def booted() -> bool:
+            self._check_runs(console)
             if console.says("cloud-init") or console.says("login:") or self._tray_is_open():
                 return True
             return self.answers()
