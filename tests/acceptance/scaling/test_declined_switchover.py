@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 
 from pgstead.modules.patroni_server.machine import FOLDER
@@ -15,6 +16,9 @@ from support.members import eventually, members
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+
+STARTUP_PROCESS = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"
+WRITE_4_MIB = "SELECT pg_logical_emit_message(true, '', repeat('x', 1 << 22))"
 
 
 @contextmanager
@@ -58,3 +62,23 @@ def test_a_switchover_that_stays_declined_stops_no_server(stack: Stack) -> None:
     assert f"does not accept {standby} as the next leader, and {leader} still leads" in said
     stack.becomes_whole()
     assert (stack.leader(), members(stack).started()) == (leader, started)
+
+
+@pytest.mark.exhaustive
+def test_a_successor_that_falls_behind_between_attempts_is_waited_for(stack: Stack) -> None:
+    leader, servers = stack.leader(), members(stack)
+    before = declines(stack, leader)
+    with standby_without_vote(stack, leader) as standby, ThreadPoolExecutor() as threads:
+        words = "switchover", str(stack.file), "--to", standby, "--yes"
+        switched = threads.submit(stack.run, *words, code=1)
+        eventually(lambda: declines(stack, leader) > before, 60)
+        replay = psutil.Process(servers.one(standby, STARTUP_PROCESS))
+        replay.suspend()  # Patroni would undo pg_wal_replay_pause()
+        try:
+            servers.execute(leader, WRITE_4_MIB)
+            said = switched.result().stderr
+        finally:
+            replay.resume()
+    assert f"{standby} to replay" in said.partition("error")[2]
+    stack.becomes_whole()
+    assert stack.leader() == leader

@@ -62,7 +62,7 @@ _REPLAY_SECONDS = 10.0
 
 _DECLINES = ("Switchover failed", "no good candidates have been found")
 _ATTEMPTS = 5
-"""Their pauses add up to 30 s, so the successor's guard is still ready for the last one."""
+"""Their pauses add up to 30 s, which is half the time that the successor's guard stays ready."""
 
 _UNARCHIVED = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"
 _LAGS = """SELECT application_name, (pg_current_wal_flush_lsn() - replay_lsn)::int8,
@@ -108,7 +108,10 @@ def hand_over(
                 if GOES_ON not in error.message and not new_leader():
                     raise
 
-    def switch(program: _Program) -> tuple[float, Mapping[str, Any], str]:
+    def catch_up() -> None:
+        _wait_replayed(scope, machine, serving - {successor}, successor, view.node_count)
+
+    def switch() -> tuple[float, Mapping[str, Any], str]:
         with program.pausing_the_rest():
             began = time.monotonic()
             answer = program.run(by_patroni)
@@ -126,7 +129,7 @@ def hand_over(
         slots.wait_copied(scope)
         awaited = _prepare(scope, machine, standbys)
         meanwhile.enter_context(unhindered(scope))
-        _wait_replayed(scope, machine, serving - {successor}, successor, view.node_count)
+        catch_up()
         request = {
             "successor": successor,
             "candidate": {"candidate": candidate} if candidate else {},
@@ -134,7 +137,7 @@ def hand_over(
         }
         program = _Program(scope, machine, request, awaited.seconds_left, paused=view.paused)
         _get_ready(scope, standbys, successor, awaited.seconds_left)
-        began, answer, after = _despite_declines(partial(switch, program), leader, successor)
+        began, answer, after = _despite_declines(switch, catch_up, leader, successor)
         if needs_commit and not (answer.get("seconds") or program.follows):
             _commit(scope, after)
         seconds = answer.get("seconds") or time.monotonic() - began
@@ -150,7 +153,9 @@ class _Declined(ClientError):
     """Patroni found the successor unfit at that moment, and stopped nothing."""
 
 
-def _despite_declines(switch: Callable[[], T], leader: str, successor: str) -> T:
+def _despite_declines(
+    switch: Callable[[], T], catch_up: Callable[[], None], leader: str, successor: str
+) -> T:
     """Patroni checks a successor only once, and waits 2 s for its answer.
 
     A member that has just come back may stream before Patroni lists it among the voters.
@@ -159,6 +164,7 @@ def _despite_declines(switch: Callable[[], T], leader: str, successor: str) -> T
         if attempt:
             with waiting_for(f"Patroni to accept {successor}", 2**attempt):
                 pause(2**attempt)
+            catch_up()
         with suppress(_Declined):
             return switch()
     raise ClientError(
