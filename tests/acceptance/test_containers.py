@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import signal
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -41,6 +42,16 @@ pytestmark = [
 
 REJOINED = 300
 """Seconds until a machine that was cut off follows the new leader, or is rebuilt."""
+
+BEFORE_PATRONI = """
+[Unit]
+Before=patroni.service
+[Service]
+Type=oneshot
+ExecStart=sleep 30
+[Install]
+WantedBy=multi-user.target
+"""
 
 
 @pytest.fixture(scope="module")
@@ -167,6 +178,21 @@ def test_a_team_shares_the_state_also_while_the_machines_are_off(stack: Stack) -
     stack.up()  # it has the latest version
     stack.becomes_whole(REJOINED)
     assert second.plan() == {}
+
+
+@pytest.mark.exhaustive
+def test_a_service_whose_start_is_queued_is_left_to_systemd(stack: Stack, daemon: Libvirtd) -> None:
+    standby = next(name for name, role in stack.roles().items() if role != "leader")
+    install = 'echo "$0" >/etc/systemd/system/slow.service && systemctl enable slow'
+    inside(stack, standby, "sh", "-c", install, BEFORE_PATRONI)
+    with domain(daemon, standby) as found:
+        found.destroy()
+    booted = int(time.time()) + 1
+    stack.up()
+    log = inside(stack, standby, "journalctl", "_PID=1", f"--since=@{booted}")
+    assert log.index("Finished slow.service") < log.index("Started patroni.service")
+    assert log.count("Started patroni.service") == 1
+    assert "Reloading." not in log, "a repair enables the unit first, which reloads systemd"
 
 
 def first_boots_end_well_and_leave_no_secret_behind(stack: Stack, daemon: Libvirtd) -> None:

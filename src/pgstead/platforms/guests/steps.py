@@ -11,7 +11,7 @@ from pgstead.engine.plan import PACKAGE, SETUP
 from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps, Unknown
 from pgstead.errors import NotReady, PgsteadError, Refused
 from pgstead.machine import Disk, Machine, OnChange
-from pgstead.platforms.cloud_init.units import UNITS
+from pgstead.platforms.cloud_init.units import UNITS, unit_name
 from pgstead.platforms.guests import inside, installation
 from pgstead.platforms.guests.attributes import DATA_DISK, OS_DISK, is_inside
 from pgstead.platforms.guests.running_machine import POLL, RunningMachine
@@ -20,7 +20,7 @@ from pgstead.reach.base import Reach
 from pgstead.reach.guest import GuestReach
 from pgstead.waiting import wait
 
-MOUNT_SECONDS = 120.0
+BOOT_SECONDS = 120.0
 
 SHUTDOWN_SECONDS = 120.0
 """For a guest to shut down, in addition to the time that its services may need to stop."""
@@ -109,8 +109,8 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
         return
     keys = [key for key in resource.attributes if is_inside(key)]
     seen = inside.observed(guest.reach, resource, keys, _no_digest).values
-    if any(isinstance(one, Unknown) for one in seen.values()):
-        _await_disk(guest)
+    if any(isinstance(value, Unknown) or value == STOPPED for value in seen.values()):
+        _await_boot(guest)
         seen = inside.observed(guest.reach, resource, keys, _no_digest).values
     secrets = {
         f"file:{file.path}": content_digest(file.content, _no_digest, file)
@@ -136,17 +136,22 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
     guest.wait_ready(guest.machine.software.services)
 
 
-def _await_disk(guest: RunningMachine) -> None:
-    """A machine answers before its data disk is checked and mounted. Raises `NotReady`."""
+def _await_boot(guest: RunningMachine) -> None:
+    """A machine answers before its data disk is mounted and its services have had their turn."""
+    units = [unit_name(service.name) for service in guest.machine.software.services]
     missing = [""]
 
-    def is_mounted() -> bool:
+    def queued() -> str:
+        jobs = guest.run(["systemctl", "list-jobs", "--no-legend", *units]).stdout
+        return "`systemctl list-jobs` there shows what they wait for" if " waiting" in jobs else ""
+
+    def has_booted() -> bool:
         with suppress(PgsteadError):
-            missing[0] = inside.missing_disk(guest.way, guest.machine)
+            missing[0] = inside.missing_disk(guest.way, guest.machine) or queued()
         return not missing[0]
 
-    what = f"the data disk of {guest.name}"
-    wait(is_mounted, deadline=MOUNT_SECONDS, what=what, error=lambda: missing[0], interval=POLL)
+    what = f"the data disk and the services of {guest.name}"
+    wait(has_booted, deadline=BOOT_SECONDS, what=what, error=lambda: missing[0], interval=POLL)
 
 
 def _no_digest(text: str) -> str:
