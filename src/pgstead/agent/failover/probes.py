@@ -28,7 +28,8 @@ SELECT current_setting('primary_conninfo'), host(inet_client_addr()) WHERE pg_is
 _SESSIONS_WAIT = """
 SELECT FROM pg_stat_get_activity(NULL)
 WHERE NOT pg_is_in_recovery() AND backend_type = 'client backend'
-  AND (wait_event_type = 'IO' OR wait_event IN ('SyncRep', 'BufferIO', 'WALWrite', 'WALInsert'))
+  AND (wait_event_type = 'IO'
+    OR lower(wait_event) IN ('syncrep', 'bufferio', 'walwrite', 'walinsert'))
 LIMIT 1"""
 
 TRIAL_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
