@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import json
 import sqlite3
 from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from pydantic_core import to_jsonable_python
 
 from pgstead.engine.plan import Action
 from pgstead.engine.state.copies import read_copy
@@ -24,6 +26,7 @@ from pgstead.modules.patroni_server.machine import (
 from pgstead.operations import plan as planning
 from pgstead.operations.agents import GUARD_OFFER
 from pgstead.operations.history import history
+from pgstead.operations.journal import Work
 from pgstead.operations.session import open_session
 from pgstead.operations.state import transfer
 from pgstead.operations.up import up
@@ -92,7 +95,9 @@ def test_its_data_keeps_its_locale(file: Path) -> None:
     assert {change.address for change in refused} == {f"machine.postgres-{n}" for n in (1, 2, 3)}
 
 
-@pytest.mark.parametrize("file", ["format-2", "format-3", "release-0.3.0"], indirect=True)
+@pytest.mark.parametrize(
+    "file", ["format-2", "format-3", "release-0.3.0", "release-0.4.0"], indirect=True
+)
 def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
     transfer.moved(file)
     with open_session(file) as session:
@@ -152,3 +157,27 @@ def test_a_copy_on_the_machines_of_format_1_holds_the_whole_state(file: Path) ->
     with open_session(file) as session:
         assert session.state.recorded() == recorded
         assert session.materials.password("superuser") == password
+
+
+@pytest.mark.parametrize("file", ["release-0.4.0"], indirect=True)
+def test_the_plan_of_a_stack_from_0_4_0_restarts_nothing(file: Path) -> None:
+    transfer.moved(file)
+    with patch("pgstead.engine.secrets.materials.datetime") as clock:
+        clock.now.return_value = datetime(2027, 1, 3, tzinfo=UTC)  # no certificate is due
+        with open_session(file) as session:
+            changes = planning.make(session).changes
+    assert {change.action for change in changes} <= {Action.NONE, Action.UPDATE}
+    assert not [change.address for change in changes if change.exclusive]
+
+
+@pytest.mark.parametrize("file", ["release-0.4.0"], indirect=True)
+def test_records_of_unfinished_work_of_format_1_open_whole(file: Path) -> None:
+    entries = json.loads((RELEASED / "release-0.4.0/journal.json").read_text())
+    records = {name: content for name, content in entries.items() if f"{name}.header" in entries}
+    assert len(records) == 7
+    transfer.moved(file)
+    with open_session(file) as session:
+        session.state.note_all(entries)
+        for name, content in records.items():
+            loaded = Work(session.state, session.client_folder, name).load()
+            assert to_jsonable_python(loaded) == content
