@@ -17,7 +17,7 @@ from support.materials import FakeMaterials
 HERE = Path(__file__).parent
 SAME = "same.json"
 CASES = sorted(path.parent for path in HERE.glob("*/stack.yaml"))
-INSTALLED = {"postgresql": "15.18", "etcd": "3.4.23", "haproxy": "2.6.12", "patroni": "4.1.5"}
+INSTALLED = {"postgresql": "15.18", "etcd": "3.4.23", "haproxy": "2.6.12", "patroni": "4.1.6"}
 
 
 def _context(stack: Stack) -> Context:

@@ -20,7 +20,7 @@ modules:
       - {interface: ens4, prefix_length: "24", ip: 192.168.22.21, mac: "52:54:00:DE:E3:61"}
     cloud_init_volume_pool: default
     ssh_admin_public_key: ssh-ed25519 AAAA admin
-    patroni_version: "4.1.5"
+    patroni_version: "4.1.6"
     package_source: postgresql
     ca: postgres
     postgres:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pgstead.modules.base import Context
 from pgstead.modules.parts.software import numbers
 
-TESTED = "4.1.5"
+TESTED = "4.1.6"
 """The version that pgstead is tested with, as in requirements.lock."""
 
 VENVS = "/opt/patroni"
