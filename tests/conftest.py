@@ -16,7 +16,7 @@ __all__ = [
     "openstack_project",
 ]  # here, and not where they are used: one lab for all
 
-pytest_plugins = ["pytester", "support.suites"]
+pytest_plugins = ["pytester", "support.suites", "support.processor_time"]
 
 settings.register_profile("project", deadline=None, derandomize=True)
 """Each run tries the same examples. None is judged by its time, which depends on the load."""
