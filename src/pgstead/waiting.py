@@ -137,11 +137,12 @@ def wait(
     progress: Callable[[], Iterable[Amount]] = tuple,
     despite: type[PgsteadError] | tuple[()] = (),
     hint: str = AGAIN,
+    may_be_empty: bool = False,
 ) -> T:
     """Ask `ready` until it gives something, `successes` times in a row; the first ask is at once.
 
     Args:
-        ready: Gives the result, or None while it is not there. False counts as None.
+        ready: Gives the result. None, False, 0 and anything empty mean "not yet", as in an `if`.
         deadline: Seconds from now, or from the last `progress`.
         what: What is waited for, in words that fit after "waited for".
         error: The last reason, in words, for the message when the deadline passes.
@@ -153,6 +154,7 @@ def wait(
             and shown with the time left. If it raises a `PgsteadError`, that is no progress.
         despite: An error of `ready` that means "not yet". Its message is the last reason.
         hint: What the user can do when the deadline passes.
+        may_be_empty: Only None means "not yet", as for a query that may find no rows.
 
     Raises:
         NotReady: The deadline passed; the message says what was waited for, how long, and
@@ -169,7 +171,8 @@ def wait(
                 result = ready()
             except despite as failed:
                 result, failure = None, failed.message
-            in_a_row = in_a_row + 1 if result is not None and result is not False else 0
+            is_ready = result is not None if may_be_empty else bool(result)
+            in_a_row = in_a_row + 1 if is_ready else 0
             if result is not None and in_a_row >= successes:
                 return result
             now = clock()

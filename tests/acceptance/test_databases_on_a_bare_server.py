@@ -76,7 +76,12 @@ class Server:
                 raise OSError(error.message) from None
 
         reader = ServerReader()
-        return wait(lambda: reader.facts(opener)[part].get("shop"), deadline=60, what="a visit")
+        return wait(
+            lambda: reader.facts(opener)[part].get("shop"),
+            deadline=60,
+            what="a visit",
+            may_be_empty=True,
+        )
 
     def checkpointer(self) -> psutil.Process:
         query = "select pid from pg_stat_activity where backend_type = 'checkpointer'"

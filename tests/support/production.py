@@ -68,7 +68,9 @@ def reconnecting(read: Callable[[], Answer]) -> Answer:
             errors.append(str(error))
             return None
 
-    return wait(attempt, deadline=30, what="an answer", error=lambda: "\n".join(errors))
+    return wait(
+        attempt, deadline=30, what="an answer", error=lambda: "\n".join(errors), may_be_empty=True
+    )
 
 
 @dataclass

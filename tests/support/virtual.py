@@ -156,7 +156,9 @@ class Lab:
             return None if unseen else found
 
         what = "a plan that knows everything"
-        return wait(seen, deadline=LATE, what=what, error=lambda: "; ".join(unseen))
+        return wait(
+            seen, deadline=LATE, what=what, error=lambda: "; ".join(unseen), may_be_empty=True
+        )
 
     def roles(self) -> dict[str, str]:
         """The Patroni members' roles, once all is as it should be."""

@@ -71,7 +71,9 @@ class Table:
 
     def _answer(self, statement: str, deadline: float = DEADLINE) -> Rows:
         ask, what = partial(self._ask, statement), "the primary to answer"
-        return wait(ask, deadline=deadline, what=what, sleep=self.sleep, despite=Failed)
+        return wait(
+            ask, deadline=deadline, what=what, sleep=self.sleep, despite=Failed, may_be_empty=True
+        )
 
     def _ask(self, statement: str) -> Rows:
         """The answer of the first host that accepts a connection."""

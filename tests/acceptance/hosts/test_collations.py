@@ -75,7 +75,7 @@ def differing(stack: Stack) -> dict[str, str]:
             return None
         return {one.partition(":")[0]: one for one in problems}
 
-    return wait(in_full, deadline=180, what="a status that names the databases")
+    return wait(in_full, deadline=180, what="a status that names the databases", may_be_empty=True)
 
 
 @pytest.fixture

@@ -67,10 +67,22 @@ def test_successes_have_to_come_in_a_row() -> None:
     assert found == 5
 
 
-def test_false_is_no_success() -> None:
+@pytest.mark.parametrize("nothing", [False, 0, "", [], {}])
+@pytest.mark.parametrize("may_be_empty", [False, True])
+def test_an_empty_answer_ends_a_wait_only_on_request(
+    nothing: object, *, may_be_empty: bool
+) -> None:
     time = Time()
-    answers = iter([False, True])
-    assert wait(lambda: next(answers), deadline=1, what="it", clock=time.clock, sleep=time.sleep)
+    answers = iter([None, nothing, 7])
+    answer = wait(
+        lambda: next(answers),
+        deadline=1,
+        what="it",
+        clock=time.clock,
+        sleep=time.sleep,
+        may_be_empty=may_be_empty,
+    )
+    assert answer == (nothing if may_be_empty else 7)
 
 
 GB = 1 << 30

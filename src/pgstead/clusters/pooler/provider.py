@@ -134,7 +134,7 @@ def _await_logins(target: Target, previous: Previous, login: Login) -> None:
 
     pooler = f"the connection pooler at {login.host}"
     try:
-        wait(loaded, deadline=CONSOLE_SECONDS, what=pooler)
+        wait(loaded, deadline=CONSOLE_SECONDS, what=pooler, may_be_empty=True)
     except NotReady:
         return
     what = f"{pooler} to read the roles from PostgreSQL"
