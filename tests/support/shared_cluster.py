@@ -1,4 +1,4 @@
-"""One cluster for all tests of a folder, which is built again when a test has spoilt it.
+"""One cluster for all tests of a folder, which is built again after a test has failed.
 
 The tests of a folder below `tests/acceptance` run one after another on one worker. Its
 `conftest.py` says how the cluster is built:
@@ -13,6 +13,8 @@ The tests of a folder below `tests/acceptance` run one after another on one work
 Each test that asks for `stack` then gets it healthy, whichever member leads. The function may also
 yield an object that has it as `stack`, beside hosts or a bucket. A test that destroys the cluster
 deletes the stack file too. The cluster is removed after the folder's last test.
+
+A cluster that does not heal after a passing test is an error, which the next test reports.
 """
 
 from __future__ import annotations
@@ -28,7 +30,6 @@ from typing import Any
 import pytest
 
 from support.stack import Stack
-from support.suites import REBUILT
 
 Build = Callable[[Path], Iterator[Any]]
 
@@ -80,8 +81,8 @@ class _Cluster:
             try:
                 self._repair()
             except (AssertionError, TimeoutExpired) as error:
-                test.user_properties.append((REBUILT, f"after {self.last_test}: {error}"))
                 self.remove(spoilt=True)
+                pytest.fail(f"{self.last_test} left the shared cluster unhealthy: {error}")
         if self.built is None:
             test.getparent(pytest.Dir).addfinalizer(self.remove)
             self._create()

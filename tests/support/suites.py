@@ -72,9 +72,6 @@ _NEEDS_CLOUD = re.compile(r"acceptance/test_openstack_(?!etcd)|contract/.*\[open
 AGAIN = Path("build/again.txt")
 """The failed tests that `make again` repeats."""
 
-REBUILT = "rebuilt"
-"""The property of a test that found its shared cluster unhealthy; the value says why."""
-
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
@@ -178,11 +175,8 @@ def _without_unlisted_skip(report: Report, config: pytest.Config) -> Report:
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
 ) -> None:
-    """Name the clusters that were built again, and list known flaky tests for `make again`."""
+    """List known flaky tests for `make again`."""
     stats = terminalreporter.stats
-    for report in (*stats.get("passed", ()), *stats.get("failed", ())):
-        if reason := dict(getattr(report, "user_properties", ())).get(REBUILT):
-            terminalreporter.write_line(f"A shared cluster was built again {reason}")
     file = config.rootpath / AGAIN
     file.unlink(missing_ok=True)
     failed = {report.nodeid for kind in ("failed", "error") for report in stats.get(kind, ())}

@@ -119,21 +119,22 @@ def stack(folder):
 STEPS = """
 def test_changes(stack): stack.write({"postgres": {}})
 def test_spoils(stack): (stack.folder / "sick").touch()
+def test_finds_it_spoilt(stack): pass
 def test_fails(stack): assert False
 def test_last(stack): print("EVENT last")
 """
 
 
-def test_a_shared_cluster_is_built_again_only_if_a_test_has_spoilt_it(
+def test_a_shared_cluster_is_built_again_only_after_a_reported_failure(
     pytester: pytest.Pytester, project: Path
 ) -> None:
     files = {"tests/a/conftest": SHARED, "tests/a/test_steps": STEPS}
     pytester.makepyfile(**files, **{"tests/b/test_next": "def test_it(): print('EVENT next')"})
     done = run(pytester, project, "-s", "--tb=line", "tests/a", "tests/b")
-    done.assert_outcomes(passed=4, failed=1)
+    done.assert_outcomes(passed=4, failed=1, errors=1)
     events = " ".join(re.findall(r"EVENT (\w+)", done.stdout.str()))
     assert events == "built up removed built removed built last removed next"
-    done.stdout.fnmatch_lines("A shared cluster was built again after *::test_spoils: it is sick*")
+    done.stdout.fnmatch_lines("*::test_spoils left the shared cluster unhealthy: it is sick*")
 
 
 def test_a_crash_of_the_command_does_not_pass_as_a_refusal(
