@@ -63,6 +63,13 @@ def test_every_part_says_how_it_is_merged() -> None:
         assert [one["name"] for one in yaml.safe_load(text)["merge_how"]] == ["list", "dict"]
 
 
+def test_the_service_that_pgstead_enters_by_starts_before_the_setup() -> None:
+    boot = first_boot(conventional(machine()), replace(ACCESS, services=("agent",)))
+    configs = map(yaml.safe_load, parts(boot).values())
+    commands = [command for config in configs for command in config.get("runcmd", ())]
+    assert commands == [["systemctl", "start", "--no-block", "agent"], [SCRIPT]]
+
+
 def test_packages_do_not_start_services_and_an_image_needs_none() -> None:
     config = yaml.safe_load(parts(made())["packages.yml"])
     assert config["packages"] == ["postgresql-15", ["thing", "1.2-3"], "agent"]

@@ -42,14 +42,15 @@ class Access:
     """Who may log in to the machine, and the host key that proves its identity.
 
     `host_key` is an OpenSSH private key and its public one, both ed25519. `packages` are those
-    that the platform needs itself. `default_user`: also create the image's own first user, who
-    gets a cloud's key pair.
+    that the platform needs itself, and `services` are started once these are installed.
+    `default_user`: also create the image's own first user, who gets a cloud's key pair.
     """
 
     authorized_keys: tuple[str, ...] = ()
     host_key: tuple[str, str] | None = field(default=None, repr=False)
     packages: tuple[str, ...] = ()
     default_user: bool = False
+    services: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,12 +243,14 @@ def _packages(machine: Machine, access: Access) -> dict[str, Any]:
         "content": NO_CLUSTER.content,
     }
     check = release_check(oldest_for(machine))
+    starts = [["systemctl", "start", "--no-block", name] for name in access.services]
     return {
         # Before the packages: whoever watches the console need not wait for them.
         "bootcmd": [["sh", "-c", f"{check} | tee /dev/console || true"]],
         "package_update": True,
         "packages": wanted,
         "write_files": [policy, cluster],
+        **({"runcmd": starts} if starts else {}),
     }
 
 

@@ -59,10 +59,12 @@ def _access(deployment: Deployment, host: Host, machine: Machine) -> Access:
     host_key = deployment.keys.host(machine.name)
     shared = all(nic.macvtap for nic in machine.guest.nics)
     entered = way(deployment.settings, shared=shared, local=host.is_local)
+    agent = (AGENT,) if entered == "guest_agent" else ()
     return Access(
         authorized_keys=(deployment.keys.admin().public,) if entered == "ssh" else (),
         host_key=(host_key.private, host_key.public),
-        packages=(AGENT,) if entered == "guest_agent" else (),
+        packages=agent,
+        services=agent,  # by itself, it starts only at the next boot
     )
 
 
