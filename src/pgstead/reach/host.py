@@ -137,7 +137,8 @@ class HostConnection:
         password = os.environ.get(PASSWORD)
         if password is not None:
             redaction.remember([password])
-        command, before = remote_command(argv, timeout, password)
+        short, stdin = (argv, stdin) if file else sudo.shortened(argv, stdin)
+        command, before = remote_command(short, timeout, password)
         words = [*self._client(), self.destination, command]
         if file is not None:
             words = ["sh", "-c", _WITH_FILE, "send", str(file.absolute()), *words]

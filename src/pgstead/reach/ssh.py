@@ -117,7 +117,8 @@ class SshTransport:
 
     def execute(self, argv: Sequence[str], *, timeout: float, stdin: str = "") -> Finished:
         """Run a command as root; see `reach.guest.Transport.execute`."""
-        command = remote_command(argv, timeout, root=self.target.user == "root")
+        short, stdin = sudo.shortened(argv, stdin)
+        command = remote_command(short, timeout, root=self.target.user == "root")
         own_folder(self.target.sockets)
         words = [*self._client(), self.machine, command]
         done = run_client(words, self.machine, argv, timeout=timeout, stdin=stdin)

@@ -13,6 +13,7 @@ import pytest
 from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.reach.host import PASSWORD, HostConnection, HostLogin, remote_command
+from pgstead.reach.sudo import shortened
 
 SUDO = """#!/bin/sh
 # Asks for a password as sudo does, unless it was given a moment ago.
@@ -159,3 +160,29 @@ def test_a_refusal_of_either_sudo_is_understood(
     with pytest.raises(PlatformError) as raised:
         connection.execute(["id"], timeout=10)
     assert told in f"{raised.value.message} {raised.value.hint}"
+
+
+LONG_PROGRAM = "# it's $ü\n" * 500
+
+
+@pytest.mark.parametrize("name", ["", "sudo-rs"])
+def test_sudo_gets_the_name_of_a_long_program_and_not_its_text(
+    connection: HostConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setenv("SUDO_NAME", name)
+    log = tmp_path / "log"
+    (tmp_path / "bin/sudo").write_text(SUDO.replace("\n", f'\necho "$*" >>{log}\n', 1))
+    argv = ["sh", "-c", f'{LONG_PROGRAM}echo "$1"; cat; exit 3', "probe", "c 'd"]
+    done = connection.execute(argv, timeout=60)
+    assert (done.code, done.stdout, done.stderr) == (3, "c 'd\n", "")
+    assert "probe c 'd" in log.read_text()
+    assert "ü" not in log.read_text()
+    assert connection.execute(argv, timeout=60, stdin="input").stdout == "c 'd\ninput"
+
+
+@pytest.mark.parametrize("end", [0, -1, -5])
+def test_a_command_that_arrives_in_part_is_not_run(end: int) -> None:
+    argv, text = shortened(["echo", LONG_PROGRAM, "/var/lib/folder"], "")
+    done = subprocess.run(argv, input=text[:end], capture_output=True, text=True, check=False)
+    assert done.returncode != 0
+    assert done.stdout == ""
