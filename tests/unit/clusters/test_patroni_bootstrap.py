@@ -10,6 +10,7 @@ import pytest
 
 from pgstead import agent
 from pgstead.clusters.patroni import bootstrap
+from pgstead.deadline import stretch
 from pgstead.errors import NotReady
 from pgstead.platforms.base import Platform
 
@@ -122,3 +123,31 @@ def test_the_third_failure_of_patroni_itself_ends_the_wait(monkeypatch: pytest.M
     logs.lines = [*failures[2], "psycopg.errors.ConnectionTimeout: connection timeout expired"]
     with pytest.raises(NotReady, match=f"create the cluster; on pg-1: {why}"):
         attempts.check()
+
+
+def test_waits_for_one_cluster_read_its_logs_once_and_fail_together(clock: Clock) -> None:
+    logs = Logs()
+    platform = cast(Platform, logs)
+    with (
+        bootstrap.watching(platform, ["pg-1"]) as for_cluster,
+        bootstrap.watching(platform, ["pg-1"]) as for_primary,
+        bootstrap.watching(platform, ["other-1"]) as for_other,
+    ):
+        clock.advance(bootstrap.LOOKS)
+        for_cluster.check()
+        logs.lines = [FATAL, GIVEN_UP.format(1)]
+        clock.advance(bootstrap.LOOKS)
+        for attempts in (for_cluster, for_primary):
+            with pytest.raises(NotReady, match="pg-1 does not start"):
+                attempts.check()
+            logs.lines = []
+        for_other.check()
+    with bootstrap.watching(platform, ["pg-1"]) as later:
+        later.check()
+
+
+def test_members_that_start_slowly_get_more_time_to_answer(clock: Clock) -> None:
+    attempts = bootstrap.Attempts(cast(Platform, Logs()), ["pg-1"])
+    assert attempts.ask(stretch) == 1
+    clock.advance(60)
+    assert attempts.ask(stretch) == 5

@@ -7,16 +7,19 @@ starts over, with the file as it was when Patroni itself was started.
 from __future__ import annotations
 
 import re
+import threading
 import time
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
 from pgstead import agent
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import Groups, PatroniScope, Previous
 from pgstead.clusters.postgres import server_log
+from pgstead.deadline import within
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError
 from pgstead.machine import File, Machine, of_version, path
@@ -24,6 +27,8 @@ from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user
 from pgstead.waiting import pause, rest_after
+
+T = TypeVar("T")
 
 BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
@@ -43,6 +48,10 @@ LOOKS = 2.0
 
 _USUAL_SECONDS, _LONGEST_PAUSE = 30.0, 10.0
 
+_STRETCH = 5
+"""How many times longer a member may take to answer once the start is overdue. Patroni keeps no
+connection open, and a request that is given up has cost it a TLS handshake for nothing."""
+
 
 class Attempts:
     """Watches for a failed first start while something else waits for it."""
@@ -52,16 +61,33 @@ class Attempts:
         self.known: dict[str, str] = {}
         self._began, self._failures = time.monotonic(), 0
         self.next = self._began + LOOKS
+        self._reading = threading.Lock()
+        self._failure: NotReady | None = None
+
+    @property
+    def _overdue(self) -> float:
+        return time.monotonic() - self._began - _USUAL_SECONDS
+
+    def ask(self, question: Callable[[], T]) -> T:
+        """Ask the members, with longer timeouts if the start takes longer than usual."""
+        with within(stretched=_STRETCH if self._overdue > 0 else 0):
+            return question()
 
     def check(self) -> None:
         """Raise `NotReady`, with PostgreSQL's own words, if a start has failed meanwhile.
 
         If the start takes longer than usual, it pauses first, so that the caller asks less often.
         """
-        if (overdue := time.monotonic() - self._began - _USUAL_SECONDS) > 0:
-            pause(min(overdue / 10, _LONGEST_PAUSE))
+        if self._overdue > 0:
+            pause(min(self._overdue / 10, _LONGEST_PAUSE))
+        with self._reading:
+            self._failure = self._failure or self._new_failure()
+        if self._failure:
+            raise NotReady(self._failure.message, hint=self._failure.hint)
+
+    def _new_failure(self) -> NotReady | None:
         if (asked := time.monotonic()) < self.next:
-            return
+            return None
         logs = together(partial(server_log.read, self.platform, service="patroni"), self.machines)
         known = self.known
         self.known = given_up = {  # a log that cannot be read now has no news
@@ -73,18 +99,39 @@ class Attempts:
                 continue
             self._failures += 1
             if words := server_log.why_it_ended(logs[name]):
-                raise NotReady(
+                return NotReady(
                     f"PostgreSQL of {name} does not start: {'; '.join(words)}",
                     hint="correct it in the stack file and run `pgstead up` again",
                 )
             if self._failures >= _MOST_FAILURES:
                 before = "\n".join(logs[name]).rpartition(GIVEN_UP)[0]
                 why = ["no reason is known", *_EXCEPTION.findall(before)][-1]
-                raise NotReady(
+                return NotReady(
                     f"Patroni fails again and again to create the cluster; on {name}: {why}",
                     hint=f"see `pgstead logs {name} patroni`, and whether its machine is too busy",
                 )
         self.next = time.monotonic() + max(rest_after(time.monotonic() - asked), LOOKS)
+        return None
+
+
+_watched: list[Attempts] = []
+"""An entry for each wait that is under way."""
+_joining = threading.Lock()
+
+
+@contextmanager
+def watching(platform: Platform, machines: Iterable[str]) -> Iterator[Attempts]:
+    """The `Attempts` that all waits for a cluster share: logs are read once, and all fail alike."""
+    own = Attempts(platform, machines)
+    with _joining:
+        on_platform = (other for other in _watched if other.platform is platform)
+        attempts = next((other for other in on_platform if other.machines == own.machines), own)
+        _watched.append(attempts)
+    try:
+        yield attempts
+    finally:
+        with _joining:
+            _watched.remove(attempts)
 
 
 def correct_settings(

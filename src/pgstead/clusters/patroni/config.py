@@ -148,12 +148,7 @@ class PatroniProvider(ClusterProvider):
             yield Step(f"copy the data of {other.name}", copy)
         yield Step(
             f"wait until Patroni cluster {scope.name} is complete",
-            partial(
-                patroni_steps.wait_ready,
-                scope,
-                attempts=bootstrap.Attempts(self.platform, scope.members),
-                words=partial(condition.last_words, self.platform, scope.members),
-            ),
+            partial(self._wait_ready, scope),
         )
         yield from patroni_steps.flush(self.platform, scope.members, "write all data to disk")
         yield from self.converge(scope)
@@ -163,7 +158,12 @@ class PatroniProvider(ClusterProvider):
     def _wait_slots(self, scope: PatroniScope) -> None:
         """Patroni restarts the standbys for them, which should be over when `up` ends."""
         slots.wait_made(scope, 2 * _rounds(scope))
-        patroni_steps.wait_ready(scope, attempts=bootstrap.Attempts(self.platform, scope.members))
+        self._wait_ready(scope)
+
+    def _wait_ready(self, scope: PatroniScope) -> None:
+        words = partial(condition.last_words, self.platform, scope.members)
+        with bootstrap.watching(self.platform, scope.members) as attempts:
+            patroni_steps.wait_ready(scope, attempts=attempts, words=words)
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Patch what differs, then restart the members that need it.

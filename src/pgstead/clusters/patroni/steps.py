@@ -78,7 +78,7 @@ def wait_ready(scope: PatroniScope, *, attempts: Attempts, words: Callable[[], s
     """
 
     def decide() -> Next:
-        following = ready(scope)
+        following = attempts.ask(lambda: ready(scope))
         if following.do is Do.WAIT:
             attempts.check()
         return following

@@ -24,7 +24,7 @@ from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, Previous, 
 from pgstead.clusters.patroni import own_settings, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
+from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts, watching
 from pgstead.clusters.pooler.pause import Pause
 from pgstead.clusters.postgres import content, grants, lost_password, obstacles, server_log
 from pgstead.clusters.postgres import parameters as in_effect
@@ -320,7 +320,8 @@ class PostgresProvider(ClusterProvider):
 
     def _wait(self, target: Target) -> None:
         prepare()
-        wait_primary(target, Attempts(self.platform, target.servers) if target.scope else None)
+        with watching(self.platform, target.servers) as attempts:
+            wait_primary(target, attempts if target.scope else None)
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Update passwords, roles and databases, then undo settings made by hand."""
@@ -613,10 +614,11 @@ def wait_primary(target: Target, attempts: Attempts | None = None) -> str:
     """Wait for the primary; gives its machine. With `attempts`, stops if a first start failed."""
 
     def led() -> str | None:
-        found = _led(target)
-        if found is None and attempts is not None:
+        if attempts is None:
+            return _led(target)
+        if (primary := attempts.ask(partial(_led, target))) is None:
             attempts.check()
-        return found
+        return primary
 
     return wait(
         led,

@@ -29,7 +29,9 @@ GROWTH_SECONDS = 60.0
 POLL = (0.2, 2.0)
 """Seconds between two looks: at first, and at most."""
 
-_PORT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 3).close()"
+PORT_SECONDS = 4.0
+"""For how long one command waits for a port. To start a command costs a machine far more than to
+try the port again."""
 
 
 def restart(reach: Reach, machine: str, service: str) -> None:
@@ -94,9 +96,10 @@ class RunningMachine:
         return 1.0
 
     def _wait_port(self, service: Service, port: int, seconds: float) -> None:
-        words = ["python3", "-c", _PORT, self.machine.peer_address, str(port)]
+        share = min(seconds, PORT_SECONDS * self._patience())
+        argv = agent.command("guests/port.py", self.machine.peer_address, str(port), str(share))
         wait(
-            lambda: _succeeds(self.way, words, 15),
+            lambda: _succeeds(self.way, argv, share + 60),
             deadline=seconds,
             what=f"{_own_name(service.name)} of {self.name} to accept on port {port}",
             error=lambda: self._log(service.name),

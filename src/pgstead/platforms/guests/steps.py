@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 
 from pgstead.engine.plan import PACKAGE, SETUP
 from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps, Unknown
-from pgstead.errors import NotReady, PgsteadError, Refused
+from pgstead.errors import NotReady, PgsteadError, Refused, Unreachable
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.cloud_init.units import UNITS, unit_name
 from pgstead.platforms.guests import inside, installation
@@ -146,8 +145,12 @@ def _await_boot(guest: RunningMachine) -> None:
         return "`systemctl list-jobs` there shows what they wait for" if " waiting" in jobs else ""
 
     def has_booted() -> bool:
-        with suppress(PgsteadError):
+        try:
             missing[0] = inside.missing_disk(guest.way, guest.machine) or queued()
+        except Unreachable:
+            pass  # the caller reports it
+        except PgsteadError as error:  # a machine that boots may be too busy to answer in time
+            missing[0] = error.message
         return not missing[0]
 
     what = f"the data disk and the services of {guest.name}"
