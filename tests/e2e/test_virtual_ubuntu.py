@@ -12,7 +12,7 @@ pytest.importorskip("pycdlib")
 
 from pgstead.image.cache import usual_image
 from pgstead.waiting import wait
-from support.changed_image import PATRONI_FIRST, changed_image
+from support.changed_image import changed_image
 from support.ledger import writing
 from support.ubuntu import ADMIN, LIKE_UBUNTU
 from support.virtual import PATIENT, Lab, goes_on, ground, lab, platform, small_cluster, why_not
@@ -49,8 +49,7 @@ def up(folder: Path) -> Iterator[Lab]:
     cluster["etcd"]["members"] = 1
     cluster["load_balancer"] = {"members": 0}
     cluster["timings"] |= {"ttl": 90, "retry_timeout": 30}
-    changes = {**LIKE_UBUNTU, **PATRONI_FIRST}
-    where = platform(changed_image(usual_image(say=print).image, folder, changes))
+    where = platform(changed_image(usual_image(say=print).image, folder, LIKE_UBUNTU))
     where |= {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
     where["admin"] = {"user": ADMIN}
     with ground() as daemon, lab(daemon, folder, "vmu") as made:

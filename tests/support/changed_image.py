@@ -13,13 +13,6 @@ from pgstead.run import run
 Changes = Mapping[str, str | Callable[[str], str]]
 """By path, a file's text, or a function of the text that it had."""
 
-PATRONI_FIRST: Changes = {
-    "/usr/lib/systemd/system/system.slice.d/weight.conf": "[Slice]\nCPUWeight=500\n",
-    "/usr/lib/systemd/system/patroni.service.d/weight.conf": "[Service]\nCPUWeight=500\n",
-}
-"""Patroni gives each of its statements 2 s, and discards a new cluster if one takes longer. An
-emulated processor is too slow for that while logins over SSH get an equal share of it."""
-
 
 def changed_image(usual: Path, folder: Path, changes: Changes) -> Path:
     raw, image, given = (folder / name for name in ("changed.raw", "changed.qcow2", "file"))

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine, replace_tokens
 from pgstead.platforms.cloud_init.restarts import restart_guards
+from pgstead.platforms.cloud_init.weights import with_weights
 
 POSTGRESQL = "/usr/local/lib/pgstead/postgresql"
 """The link that the machine's first boot sets to the newest PostgreSQL's programs, used where
@@ -34,10 +35,10 @@ def conventional(machine: Machine) -> Machine:
 
     Programs get their full path, except for those that an image may also have in /usr/local:
     systemd and the first boot's script look for these themselves. It also gets the files that keep
-    the system from restarting its servers.
+    the system from restarting its servers, and their shares of the processor.
     """
     folder = postgresql_folder(machine)
-    real = located(machine, lambda value: conventional_text(value, folder))
+    real = located(with_weights(machine), lambda value: conventional_text(value, folder))
     files = dict.fromkeys((*real.software.files, *restart_guards(real)))
     return replace(real, software=replace(real.software, files=tuple(files)))
 

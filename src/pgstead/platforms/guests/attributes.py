@@ -13,6 +13,7 @@ from pgstead.platforms import software
 from pgstead.platforms.base import Digest
 from pgstead.platforms.cloud_init.restarts import NEEDRESTART, POLICY
 from pgstead.platforms.cloud_init.units import unit
+from pgstead.platforms.cloud_init.weights import DROP_IN
 
 KIND = software.KIND
 ON, OFF = "on", "off"
@@ -125,7 +126,7 @@ def inside(machine: Machine, digest: Digest, *, sees_inside: bool) -> dict[str, 
         ahead = found.keys() & _ahead(machine)
         return found | {key: replace(found[key], ahead=True) for key in ahead}
     # A machine of an earlier release lacks these files, and is not replaced for that.
-    compared = (key for key in sorted(found) if key.partition(":")[2] not in (POLICY, NEEDRESTART))
+    compared = (key for key in sorted(found) if not key.endswith((POLICY, NEEDRESTART, DROP_IN)))
     text = json.dumps({key: found[key].value for key in compared})
     label = "software, which cannot be changed from outside"
     value = software.plain_digest(text)

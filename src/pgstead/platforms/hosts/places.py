@@ -16,6 +16,7 @@ from pgstead.machine import Machine, unit_prefix
 from pgstead.platforms.cloud_init.places import conventional_text, located
 from pgstead.platforms.cloud_init.script import SetupFiles
 from pgstead.platforms.cloud_init.units import UNITS
+from pgstead.platforms.cloud_init.weights import LOGINS, with_weights
 from pgstead.spec.hosts import FOLDER
 
 SOCKET_BYTES = 107
@@ -91,6 +92,9 @@ class Places:
         """The place on the host for a path of the machine; one on the host stays as it is."""
         if path.startswith((f"{self.folder}/", f"{self.runtime}/")) or is_on_call(path):
             return path
+        if self.inside(path) == LOGINS:  # each machine has a copy, which goes with it
+            start, _, end = LOGINS.rpartition("-")
+            return f"{start}-{self.units}{end}"
         if path.startswith(f"{UNITS}/"):  # a drop-in of one of its services
             return f"{UNITS}/{self.service(path.removeprefix(f'{UNITS}/'))}"
         if path == RUN or path.startswith(f"{RUN}/"):
@@ -124,7 +128,7 @@ class Places:
 
     def machine_there(self, machine: Machine) -> Machine:
         """The machine as it is on the host."""
-        return located(machine, self.text, self.of, self.service)
+        return located(with_weights(machine), self.text, self.of, self.service)
 
     def key_there(self, key: str) -> str:
         """An attribute's key on the host, e.g. `file:/var/lib/pgstead/shop/etcd-1/etc/...`."""

@@ -1,11 +1,13 @@
-"""The agents' failover on the fewest virtual machines that can have one."""
+"""Failovers on the fewest virtual machines that can have one: Patroni's own, and the agents'."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
+import psycopg
 import pytest
 
 pytest.importorskip("libvirt")
@@ -16,7 +18,6 @@ from pgstead.drills.agents import DrilledAgents
 from pgstead.drills.cluster import scope_of
 from pgstead.image.cache import usual_image
 from pgstead.waiting import wait
-from support.changed_image import PATRONI_FIRST, changed_image
 from support.ledger import writing
 from support.members import session_of
 from support.stack import QUICKSTART
@@ -41,26 +42,47 @@ pytestmark = [
 ]
 
 BOOT_SECONDS = 2400
+KEEPALIVES = "tcp_user_timeout=20000&keepalives_idle=10&keepalives_interval=5"
 
 
 @pytest.fixture
-def up(folder: Path) -> Iterator[Lab]:
-    cluster = small_cluster()
-    cluster["etcd"]["members"] = 1
-    cluster["load_balancer"] = {"members": 0}
-    cluster["timings"] |= {"ttl": 90, "retry_timeout": 30}
-    waits = {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
-    with ground() as daemon, lab(daemon, folder, "vma") as made:
+def hypervisor(folder: Path) -> Iterator[Lab]:
+    with ground() as daemon, lab(daemon, folder, "vmf") as made:
         made.stack.deadline = 2 * BOOT_SECONDS
-        where = platform(changed_image(usual_image(say=print).image, folder, PATRONI_FIRST)) | waits
-        made.write({"name": made.stack.name, "platform": where, "cluster": cluster})
-        made.stack.up()
         yield made
 
 
-def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) -> None:
+def started(hypervisor: Lab, *, load_balancers: int, **postgres: Any) -> Lab:
+    cluster = small_cluster()
+    cluster["postgres"] |= postgres
+    cluster["etcd"]["members"] = 1
+    cluster["load_balancer"]["members"] = load_balancers
+    cluster["timings"] |= {"ttl": 90, "retry_timeout": 30}
+    settings = platform(usual_image(say=print).image)
+    settings |= {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
+    hypervisor.write({"name": hypervisor.stack.name, "platform": settings, "cluster": cluster})
+    hypervisor.stack.up()
+    return hypervisor
+
+
+def test_the_smallest_cluster_takes_writes_before_and_after_its_leader_is_powered_off(
+    hypervisor: Lab,
+) -> None:
+    up = started(hypervisor, load_balancers=1, members=2, synchronous={"strict": False})
+    dsn = f"{up.stack.dsn()}&{KEEPALIVES}"
+    assert psycopg.conninfo.conninfo_to_dict(dsn)["host"] == up.address("load-balancer-1")
+    lost = next(machine for machine, role in up.roles().items() if role == "leader")
+    with up.daemon.network(), writing(dsn, PATIENT) as ledger:
+        goes_on(ledger)
+        up.virsh("destroy", lost)
+        goes_on(ledger)
+    assert up.virsh("domstate", lost).strip() == "shut off"
+
+
+def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(hypervisor: Lab) -> None:
+    up = started(hypervisor, load_balancers=0)
     wait(lambda: _agents_are_ready(up), deadline=LATE, what="the agents", interval=(5, 10))
-    dsn = f"{up.stack.dsn()}&tcp_user_timeout=20000&keepalives_idle=10&keepalives_interval=5"
+    dsn = f"{up.stack.dsn()}&{KEEPALIVES}"
     lost = next(machine for machine, role in up.roles().items() if role == "leader")
     with up.daemon.network(), writing(dsn, PATIENT) as ledger:
         goes_on(ledger)
