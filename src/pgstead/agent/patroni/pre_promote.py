@@ -22,6 +22,7 @@ from pgstead.agent.common.wait import ask_all, wait_for_zero, wait_until
 from pgstead.agent.daemon.libpq import SqlError
 from pgstead.agent.daemon.member import LocalMember, member_from
 from pgstead.agent.daemon.web import web_request
+from pgstead.agent.failover.etcd_loss import run_while_etcd_answers
 from pgstead.agent.failover.guard import PromotionGuard, PromotionRefused, require_a_standby
 from pgstead.agent.failover.proof import Roster, roster_from
 from pgstead.agent.failover.wal_reports import END_READERS, read_wal_report, wal_session
@@ -38,9 +39,9 @@ def before_promotion(
     guard: PromotionGuard | None = None,
     program: Sequence[str] = (),
 ) -> None:
-    """`program` are this one's file and its settings. Raises `PromotionRefused`."""
+    """`program` are this one's file and its settings. Raises `PromotionRefused` and `OSError`."""
     guard = guard or PromotionGuard(member, roster)
-    guard.wait_for_proof()
+    run_while_etcd_answers(member, guard.wait_for_proof)
     patched = bool(guard.timeline) and require_a_standby(member)
     try:
         _give_up_missing_slots(member)
