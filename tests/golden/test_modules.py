@@ -24,7 +24,8 @@ def _context(stack: Stack) -> Context:
     if stack.platform.kind == "local":
         return Context(Facts("local", INSTALLED), FakeMaterials("127.40.7.1"))
     backups = Backups(stack.backup, f"/backups/{stack.name}") if stack.backup else None
-    return Context(Facts(stack.platform.kind), FakeMaterials(), backups=backups)
+    facts = Facts(stack.platform.kind, has_watchdog=stack.platform.kind != "hosts")
+    return Context(facts, FakeMaterials(), backups=backups)
 
 
 def _rendered(case: Path) -> dict[str, str]:

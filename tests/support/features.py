@@ -52,7 +52,7 @@ FEATURES = {
     "etcd": Feature("etcd's members, users, versions and space", "etcd|quorum"),
     "failover": Feature(
         "failover, switchover, fencing and timings",
-        "failover|switchover|fenc(?:e|ing)|sentinel|timings",
+        "failover|switchover|fenc(?:e|ing)|sentinel|timings|watchdog",
         "test_(?:power|proxy|lifecycle)$",
     ),
     "handover": Feature(

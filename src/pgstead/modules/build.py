@@ -54,6 +54,7 @@ from pgstead.modules.server_settings import ServerSettings, server_settings
 from pgstead.modules.sites import pairing_of, with_inherited
 from pgstead.modules.timings import ClusterTimings, cluster_timings, joint_cautions
 from pgstead.modules.tuning.servers import Tuned, with_tuning
+from pgstead.modules.watchdog import watchdog_cautions, with_fitted_timings
 from pgstead.spec import ModuleSource, Stack
 from pgstead.spec.nearest import suggestion
 from pgstead.spec.parser import Collected
@@ -114,7 +115,7 @@ def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Bluep
     modules = tuple(stack.modules.values())
     _reserve(stack, modules, resolver, context)
     given = with_inherited(stack, _parsed(stack, modules, resolver), context)
-    parsed, tunings = with_tuning(stack, given, context)
+    parsed, tunings = with_tuning(stack, with_fitted_timings(given, context), context)
     context = replace(
         _with_members(context, parsed.values()),
         other_site=pairing_of(context.materials).other if stack.cluster else None,
@@ -136,13 +137,12 @@ def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Bluep
     check_leaders(built)
     check_virtual_ips(stack, built)
     check_etcd_users(stack, built)
-    timings = cluster_timings(built)
+    timings = cluster_timings(built, given, context)
+    of_timings = (*joint_cautions(timings), *watchdog_cautions(stack, parsed, context))
     return Blueprint(
         machines=tuple(map(_finished, built)),
         outputs={module.key: resolver.outputs(module) for module in modules},
-        warnings=_warnings(
-            stack, built, (*joint_cautions(timings), *shared_with_roles(built, context))
-        ),
+        warnings=_warnings(stack, built, (*of_timings, *shared_with_roles(built, context))),
         timings=timings,
         servers=tuple(server_settings(stack, built)),
         secrets=frozenset(

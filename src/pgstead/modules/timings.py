@@ -9,14 +9,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from pgstead.membership import PatroniMember
+from pgstead.modules.base import Context
 from pgstead.modules.checks import Built
 from pgstead.modules.etcd_server.variables import EtcdServer
+from pgstead.modules.patroni_server.machine import has_watchdog
 from pgstead.modules.patroni_server.timings import server_timings
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import HAProxy, PostgresLoadBalancer
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Client, Etcd, Settings
-from pgstead.timings.table import reads
+from pgstead.timings.table import TABLE, reads
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,23 +26,41 @@ class ClusterTimings:
     """The timings of one Patroni cluster and of what serves it.
 
     `modules` are the keys of the modules that each part of the settings is read from.
+    `fitted` are the keys of the timings that were lowered for the watchdog.
     """
 
     scope: str
     settings: Settings
     modules: Mapping[str, str]
+    fitted: frozenset[str] = frozenset()
 
 
-def cluster_timings(built: Sequence[Built]) -> tuple[ClusterTimings, ...]:
-    """The timings of each Patroni cluster, in the file's order, as its first member has them."""
+def cluster_timings(
+    built: Sequence[Built], given: Mapping[str, object], context: Context
+) -> tuple[ClusterTimings, ...]:
+    """The timings of each Patroni cluster, in the file's order, as its first member has them.
+
+    `given` are the variables by module, as the stack file has them.
+    """
     scopes: dict[str, list[Built]] = {}
     for one in built:
         if isinstance(one.machine.membership, PatroniMember):
             scopes.setdefault(one.machine.membership.scope, []).append(one)
-    return tuple(_of_scope(scope, members, built) for scope, members in scopes.items())
+    clusters = (_of_scope(scope, members, built, context) for scope, members in scopes.items())
+    return tuple(_with_fitted(cluster, given[cluster.modules["patroni"]]) for cluster in clusters)
 
 
-def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> ClusterTimings:
+def _with_fitted(cluster: ClusterTimings, given: object) -> ClusterTimings:
+    assert isinstance(given, PatroniServer)  # noqa: S101 - a PatroniMember's is
+    before = replace(cluster.settings, patroni=given.patroni.timings)
+    keys = (timing.key for timing in TABLE if timing.part == "patroni")
+    fitted = frozenset(key for key in keys if before.value(key) != cluster.settings.value(key))
+    return replace(cluster, fitted=fitted)
+
+
+def _of_scope(
+    scope: str, members: Sequence[Built], built: Sequence[Built], context: Context
+) -> ClusterTimings:
     variables, key = members[0].variables, members[0].module.key
     assert isinstance(variables, PatroniServer)  # noqa: S101 - a PatroniMember's is
     has_room = not any("failover" in one.left_out for one in members)
@@ -52,6 +72,7 @@ def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> C
         server=server_timings(variables.postgres),
         client=Client(**reads("client", variables.postgres.client, module=True)),
         agent=replace(variables.agent_timings, has_room=has_room),
+        has_watchdog=has_watchdog(variables, context),
     )
     modules = dict.fromkeys(("agent", "patroni", "replication", "server", "client"), key)
     etcds = [

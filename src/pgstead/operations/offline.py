@@ -16,6 +16,8 @@ from pgstead.operations.session import Session
 from pgstead.operations.session.ownership import Ownership
 from pgstead.spec import interpolate
 from pgstead.spec.hosts import HostsPlatform as HostsSettings
+from pgstead.spec.libvirt import LibvirtPlatform as LibvirtSettings
+from pgstead.spec.libvirt import driver
 from pgstead.spec.models import is_address
 
 if TYPE_CHECKING:
@@ -71,7 +73,11 @@ class _Offline(Session):
 
     @cached_property
     def facts(self) -> Facts:
-        if not isinstance(self.stack.platform, HostsSettings):
+        settings = self.stack.platform
+        if isinstance(settings, LibvirtSettings):
+            uris = [host.uri for host in settings.hosts.values()] or [settings.uri]
+            return Facts(settings.kind, has_watchdog="lxc" not in map(driver, uris))
+        if not isinstance(settings, HostsSettings):
             return Facts(self.platform.kind)
         known = self.platform.resolve()
         return Facts(

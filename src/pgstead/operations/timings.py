@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 
 DEFAULT = "default"
+WATCHDOG = "watchdog"
 
 WITH_AGENTS = (
     "The agents' figures are for clients of `pgstead dsn --for libpq`. Those without agents hold"
@@ -38,7 +39,8 @@ WITH_AGENTS = (
 class SettingLine:
     """A setting: its value (times in seconds), and where that comes from.
 
-    `origin` is `FILE:LINE`, `target NAME` or `default`; `name` is what a stack file calls it.
+    `origin` is `FILE:LINE`, `target NAME`, `default`, or `watchdog` for a value that was fitted to
+    it; `name` is what a stack file calls it.
     """
 
     setting: Timing
@@ -147,9 +149,11 @@ def _line(stack: Stack, cluster: ClusterTimings, setting: Timing) -> SettingLine
     value = cluster.settings.value(setting.key)
     if stack.cluster is None:
         path = ("modules", cluster.modules[setting.part], *setting.variable.split("."))
-        return SettingLine(setting, setting.variable, value, _origin(stack, path, None))
-    path = ("cluster", "timings", *setting.path)
-    return SettingLine(setting, f"timings.{setting.cluster}", value, _origin(stack, path, setting))
+        name, origin = setting.variable, _origin(stack, path, None)
+    else:
+        path = ("cluster", "timings", *setting.path)
+        name, origin = f"timings.{setting.cluster}", _origin(stack, path, setting)
+    return SettingLine(setting, name, value, WATCHDOG if setting.key in cluster.fitted else origin)
 
 
 def _origin(stack: Stack, path: TreePath, setting: Timing | None) -> str:

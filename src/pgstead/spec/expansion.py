@@ -175,12 +175,13 @@ def modules_of(
     *,
     watched: bool,
     placed: Mapping[str, str] = NOWHERE,
+    names_retry_timeout: bool = False,
 ) -> dict[str, dict[str, Tree]]:
     """The modules of a cluster in the stack of that name, by key, in the order of their start.
 
     `placed` is the host of each machine that exists.
     """
-    guests = Guests(cluster, platform, placed)
+    guests = Guests(cluster, platform, placed, names_retry_timeout)
     etcd = partial(_etcd, cluster, stack, guests, watched=watched)
     return {
         **{name: etcd(name) for name in guests.names("etcd")},
@@ -437,8 +438,8 @@ def _patroni_settings(cluster: Cluster, stack: str, name: str) -> dict[str, Tree
 
 
 def _watchdog(timings: Timings) -> dict[str, Tree]:
-    """What differs from the module's defaults."""
-    given = timings.watchdog.model_dump(exclude_defaults=True)
+    """What the file says: the module fits a margin that it leaves open."""
+    given = timings.watchdog.model_dump(exclude_unset=True)
     return {f"watchdog_{key}": value for key, value in given.items()}
 
 
@@ -627,6 +628,8 @@ class Guests:
     platform: Platform
     placed: Mapping[str, str] = field(default_factory=dict)
     """The host of each machine that exists."""
+    names_retry_timeout: bool = False
+    """Whether that timing is the file's own, and not a default or a target's."""
 
     @cached_property
     def _layout(self) -> Layout:
@@ -667,6 +670,8 @@ class Guests:
         pgstead cannot run one, it is synced all along.
         """
         found = self._written(self.cluster.postgres, "watchdog")
+        if self.platform.kind not in ("local", "hosts") and not self.names_retry_timeout:
+            found["lower_retry_timeout"] = True
         if is_unreachable(self.platform):
             found["bootstrap_without_sync"] = False
         return found

@@ -279,7 +279,15 @@ def _expanded(
 ) -> tuple[dict[str, ModuleSource], SourceMap]:
     """A cluster's modules, and the source with the places that their values come from."""
     platform, watched = settings.platform, expansion.is_watched(cluster, settings.sentinel)
-    trees = expansion.modules_of(cluster, settings.name, platform, watched=watched, placed=hosts)
+    timings = (tree["cluster"] or {}).get("timings") or {}
+    trees = expansion.modules_of(
+        cluster,
+        settings.name,
+        platform,
+        watched=watched,
+        placed=hosts,
+        names_retry_timeout="retry_timeout" in timings,
+    )
     members = expansion.layout_of(cluster, expansion.hosts_of(platform), hosts)
     aliases = expansion.aliases_of(cluster, members) | expansion.origins(tree, trees)
     return _modules(trees, source), replace(source, aliases=aliases)

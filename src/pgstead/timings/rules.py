@@ -5,12 +5,14 @@ A cluster with unsafe timings is refused; modules only get a warning.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from pgstead.timings.settings import Agent, Balancer, Etcd, Patroni, Settings
-from pgstead.timings.table import AGENT, BY_KEY, ETCD, HAPROXY, PATRONI, WATCHDOG
+from pgstead.timings.table import AGENT, BY_KEY, ETCD, HAPROXY, PATRONI, WATCHDOG, Timing
 from pgstead.timings.targets import LEAST_TTL
+from pgstead.timings.watchdog import advised, longest_gap, request_timeout, resets_healthy_leader
 from pgstead.timings.worst_case import marked_down
 
 POOLS = "PgBouncer's server_idle_timeout and HikariCP's idleTimeout are 600 s by default"
@@ -87,6 +89,45 @@ def grace(balancer: Balancer) -> int:
     first = marked_down(replace(balancer, fall=1)).seconds
     spare = int(LEAST_TTL - LEASE_AGE - first - POSTGRES_ANSWER)
     return spare if 0 < marked_down(balancer).seconds - first < spare else 0
+
+
+def watchdog_warning(
+    settings: Settings, *, is_cluster: bool, target: float | None, keeps_margin: bool
+) -> str:
+    """What to set if the watchdog may reset a healthy leader; else empty.
+
+    This is no refusal, since earlier releases had such defaults. `target` is the write outage that
+    the cluster's file allows.
+    """
+    patroni = settings.patroni
+    if patroni is None or not resets_healthy_leader(patroni, settings.etcd):
+        return ""
+
+    def advice(safe: Patroni) -> str:
+        keys, longer = ["patroni.retry_timeout", "patroni.safety_margin"], safe.ttl - patroni.ttl
+        if longer:  # the defaults of the other two would follow the lease
+            keys += ["patroni.ttl", "patroni.loop_wait", "agent.stall"]
+        wanted = replace(settings, patroni=safe)
+        changes = [f"{name(BY_KEY[key])} to {wanted.value(key):g}" for key in keys]
+        if longer and target is not None:
+            changes.append(f"timings.target to {math.ceil(target + longer)}s")
+        cost = f"; a failover without the agents then takes {longer:g} s longer" if longer else ""
+        return f"{', '.join(changes[:-1])} and {changes[-1]}{cost}"
+
+    def name(timing: Timing) -> str:
+        return f"timings.{timing.cluster}" if is_cluster else timing.variable
+
+    fast = advised(settings, margin=not keeps_margin)
+    patient = advised(settings, margin=not keeps_margin, retry_timeout=False)
+    warning = (
+        "the watchdog may reset the healthy leader when etcd is lost: it fires after"
+        f" {max(patroni.watchdog_timeout, 0):g} s, and Patroni may not feed it for"
+        f" {longest_gap(patroni, settings.etcd)} s. Set {advice(fast)}."
+    )
+    if patient != fast:
+        slow = f"{request_timeout(fast, settings.etcd):.2g} s"
+        warning += f" If etcd can take over {slow} to answer, instead set {advice(patient)}."
+    return warning
 
 
 def _patroni(patroni: Patroni) -> Iterator[Finding]:

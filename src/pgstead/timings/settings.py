@@ -123,6 +123,8 @@ class Settings:
     balancer: Balancer | None = None
     client: Client | None = None
     agent: Agent | None = None
+    has_watchdog: bool = False
+    """Whether the members are known to have one, which depends on the platform."""
 
     def value(self, key: str) -> object:
         """The setting of that key, `part.name`; None where there is no such part."""

@@ -223,7 +223,10 @@ TABLE: tuple[Timing, ...] = (
         written="s",
         default=8,
         limits=(3, 600),
-        meaning="How long etcd or PostgreSQL may fail before the leader steps down.",
+        meaning=(
+            "How long etcd or PostgreSQL may fail before the leader steps down. A new cluster gets"
+            " less than the default if its watchdog needs that."
+        ),
         source=PATRONI,
     ),
     Timing(
@@ -284,7 +287,8 @@ TABLE: tuple[Timing, ...] = (
         limits=(-1, 3600),
         meaning=(
             "How long before the leader's lease expires the watchdog resets the machine; -1:"
-            " half of ttl."
+            " half of ttl. A new cluster gets a smaller margin by default if half of ttl could"
+            " reset a healthy leader."
         ),
         source=WATCHDOG,
     ),

@@ -14,6 +14,7 @@ from types import MappingProxyType
 
 from pgstead.timings.settings import Balancer, Etcd, Patroni, Replication, Server, Settings
 from pgstead.timings.table import HAPROXY, PATRONI
+from pgstead.timings.watchdog import gap_with_quorum, resets_healthy_leader
 
 LESSOR = "etcd, server/lease/lessor.go"
 RAFT = "etcd, raft/raft.go: an election timeout is drawn from once to twice its setting"
@@ -155,6 +156,8 @@ def takeover(settings: Settings, patroni: Patroni) -> Iterator[Term]:
 
 ALONE = until("until the machine is back: there is no standby that could take over")
 
+RESET = "the watchdog may reset the leader while Patroni waits for etcd"
+
 NEED_A_STANDBY = frozenset(
     (
         "leader-dead",
@@ -287,7 +290,17 @@ def _silence(server: Server | None) -> float:
     return server.wal_sender_timeout or KERNEL_GIVES_UP
 
 
+def _resets_without_etcd(settings: Settings, patroni: Patroni) -> bool:
+    return settings.has_watchdog and resets_healthy_leader(patroni, settings.etcd)
+
+
+def _reset(settings: Settings, patroni: Patroni) -> Bound:
+    return replace(_leader_dead(settings, patroni), note=RESET)
+
+
 def _cut_from_etcd(settings: Settings, patroni: Patroni) -> Bound:
+    if _resets_without_etcd(settings, patroni):
+        return _reset(settings, patroni)
     if patroni.failsafe_mode:
         return no_outage("failsafe_mode: every member confirms the leader")
     return total(lease(patroni), takeover(settings, patroni))
@@ -314,7 +327,14 @@ def _cut_from_balancer(settings: Settings, patroni: Patroni) -> Bound:
 def _etcd_member_dead(settings: Settings, patroni: Patroni) -> Bound:
     if _bears_no_loss(settings.etcd):
         return _etcd_down(settings, patroni)
+    if _resets_with_quorum(settings, patroni):
+        return _reset(settings, patroni)
     return no_outage("the other etcd members keep their quorum")
+
+
+def _resets_with_quorum(settings: Settings, patroni: Patroni) -> bool:
+    gap = gap_with_quorum(patroni, settings.etcd)
+    return settings.has_watchdog and patroni.watchdog_timeout < gap
 
 
 def _bears_no_loss(etcd: Etcd | None) -> bool:
@@ -327,6 +347,8 @@ def _etcd_leader_dead(settings: Settings, patroni: Patroni) -> Bound:
         return no_outage("as long as etcd elects within retry_timeout")
     if _bears_no_loss(etcd):
         return _etcd_down(settings, patroni)
+    if _resets_with_quorum(settings, patroni):
+        return replace(_both_leaders_dead(settings, patroni), note=RESET)
     if patroni.failsafe_mode or 2 * etcd.election_timeout < patroni.retry_timeout:
         return no_outage("etcd elects within retry_timeout")
     return total(election(etcd), _handed_over(settings, patroni))
@@ -340,7 +362,7 @@ def _both_leaders_dead(settings: Settings, patroni: Patroni) -> Bound:
 
 
 def _etcd_down(settings: Settings, patroni: Patroni) -> Bound:
-    if patroni.failsafe_mode:
+    if patroni.failsafe_mode and not _resets_without_etcd(settings, patroni):
         return no_outage("failsafe_mode: every member confirms the leader")
     return _without_etcd(settings, patroni)
 
@@ -349,6 +371,8 @@ def _without_etcd(settings: Settings, patroni: Patroni) -> Bound:
     """The leader steps down, and takes over again once etcd is back."""
     away = Term(OUTAGE, "etcd is unavailable", "the drill")
     first = election(settings.etcd) if settings.etcd else ()
+    if _resets_without_etcd(settings, patroni):
+        return total([away], first, lease(patroni), takeover(settings, patroni), note=RESET)
     return total([away], first, _handed_over(settings, patroni))
 
 

@@ -243,7 +243,7 @@ def test_a_machine_of_its_own_has_a_watchdog(make: Make, patroni: Tree) -> None:
     assert _conf(machine)["watchdog"] == {
         "mode": "required",
         "device": "/dev/watchdog",
-        "safety_margin": -1,
+        "safety_margin": 6,
     }
     paths = [file.path for file in machine.software.files]
     assert "/etc/modules-load.d/pgstead.conf" in paths
@@ -413,7 +413,7 @@ def test_a_leader_that_hangs_is_reset_by_what_is_wanted(make: Make, patroni: Tre
     assert _conf(soft)["watchdog"] == {
         "mode": "required",
         "device": "/dev/watchdog",
-        "safety_margin": -1,
+        "safety_margin": 6,
     }
     hard = make(
         _with(patroni, "patroni", watchdog="i6300esb", watchdog_safety_margin=5), platform="memory"

@@ -181,3 +181,19 @@ def test_records_of_unfinished_work_of_format_1_open_whole(file: Path) -> None:
         for name, content in records.items():
             loaded = Work(session.state, session.client_folder, name).load()
             assert to_jsonable_python(loaded) == content
+
+
+@pytest.mark.parametrize("file", ["release-0.4.0"], indirect=True)
+def test_its_watchdog_is_warned_about_and_the_advice_restarts_nothing(file: Path) -> None:
+    advice = "Set timings.retry_timeout to 3 and timings.watchdog.safety_margin to 3."
+    transfer.moved(file)
+    up(file, ASKING)
+    with open_session(file) as session:
+        assert advice in "".join(session.warnings)
+    timings = "  timings: {retry_timeout: 3, watchdog: {safety_margin: 3}}\n"
+    file.write_text(file.read_text() + timings)
+    with open_session(file) as session:
+        changes = planning.make(session).changes
+        assert "healthy leader" not in "".join(session.warnings)
+    assert {change.action for change in changes} == {Action.NONE, Action.UPDATE}
+    assert not [change.address for change in changes if change.exclusive]

@@ -10,6 +10,7 @@ import pytest
 
 from pgstead.timings.settings import Settings
 from pgstead.timings.targets import TARGETS
+from pgstead.timings.watchdog import advised, longest_gap
 from pgstead.timings.worst_case import FAULTS, outage_of_a_dead_leader, worst_cases
 
 Clock = Callable[..., Settings]
@@ -47,3 +48,12 @@ def test_every_target_has_its_figure(target: str, clock: Clock) -> None:
     found = settings.patroni
     assert f"| {found.ttl} / {found.loop_wait} / {found.retry_timeout} |" in line
     assert f"| {outage_of_a_dead_leader(settings):g} s" in line
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_every_target_has_its_watchdog(target: str, clock: Clock) -> None:
+    patroni = advised(clock({"target": target}))
+    gap, timeout = longest_gap(patroni, None), patroni.watchdog_timeout
+    cells = (patroni.ttl, patroni.retry_timeout, patroni.safety_margin, gap, timeout)
+    (line,) = re.findall(rf"^\| targets? .*`{target}`.*", PAGE.read_text("utf-8"), re.MULTILINE)
+    assert line.endswith(f"| {' | '.join(map(str, cells))} |")

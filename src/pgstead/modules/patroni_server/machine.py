@@ -454,7 +454,7 @@ def _local_values(
         "users": _users(variables),
         "sites_sslmode": context.other_site.sslmode if context.other_site else "verify-full",
         "never_leads": patroni.never_leads,
-        "watchdog": _has_watchdog(variables, context),
+        "watchdog": has_watchdog(variables, context),
         "watchdog_mode": patroni.watchdog_mode,
         "safety_margin": patroni.watchdog_safety_margin,
     }
@@ -536,7 +536,7 @@ def _service(variables: PatroniServer, venv: Venv | None) -> Service:
     return with_queries_first(service) if variables.postgres.is_tuned else service
 
 
-def _has_watchdog(variables: PatroniServer, context: Context) -> bool:
+def has_watchdog(variables: PatroniServer, context: Context) -> bool:
     facts, patroni = context.facts, variables.patroni
     wanted = "off" not in (patroni.watchdog, patroni.watchdog_mode)
     return wanted and facts.has_watchdog and not facts.shares_kernel
@@ -549,7 +549,7 @@ def _watchdog(variables: PatroniServer, context: Context) -> Software:
     Patroni starts even if the script fails (`-`), since a standby needs no watchdog. The script is
     also run ahead of what needs a leader, wherever the device is missing.
     """
-    if not _has_watchdog(variables, context):
+    if not has_watchdog(variables, context):
         return Software()
     module = variables.patroni.watchdog
     rule = 'KERNEL=="watchdog", OWNER="postgres", MODE="0600"\n'

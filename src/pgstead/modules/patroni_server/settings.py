@@ -122,6 +122,7 @@ def shared(variables: PatroniServer) -> tuple[str, dict[str, object]]:
                 "never_leads",
                 "client_certificate",
                 "client_key",
+                "lower_retry_timeout",
                 "watchdog_mode",
                 "watchdog_safety_margin",
             }

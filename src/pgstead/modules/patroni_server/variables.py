@@ -294,6 +294,13 @@ class Patroni(Model):
     ttl: int = Field(default=60, ge=20, description=meaning("patroni.ttl"))
     loop_wait: int = Field(default=5, ge=1, description=meaning("patroni.loop_wait"))
     retry_timeout: int = Field(default=10, ge=3, description=meaning("patroni.retry_timeout"))
+    lower_retry_timeout: bool = Field(
+        default=False,
+        description=(
+            "Whether a new cluster gets less than a given retry_timeout, too, if its watchdog"
+            " needs that."
+        ),
+    )
     master_start_timeout: int = Field(
         default=300, ge=0, description=meaning("patroni.primary_start_timeout")
     )
@@ -332,6 +339,10 @@ class Patroni(Model):
     client_key: Secret | None = Field(
         default=None, description="Private key of client_certificate, in PEM."
     )
+
+    @property
+    def may_lower_retry_timeout(self) -> bool:
+        return self.lower_retry_timeout or "retry_timeout" not in self.model_fields_set
 
     @property
     def timings(self) -> plain.Patroni:

@@ -93,7 +93,4 @@ postgresql:
       sslrootcert: "@{path:/etc/patroni/tls/ca.crt}"
 
 watchdog:
-  # A leader that hangs is reset before another takes its place.
-  mode: required
-  device: /dev/watchdog
-  safety_margin: -1
+  mode: "off"
