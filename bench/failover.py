@@ -1,4 +1,4 @@
-"""Failover by the agents on three hosts: outages, false failovers, and what an idle agent uses.
+"""Failover by the agents on three hosts: outages, false failovers, and the idle cost.
 
 The hosts are the tests' own (`tests/support/hosts`), with their files on this computer's disk. The
 stack has a virtual address, backups in S3, alerts, a lived-in database and the default timings.
@@ -10,11 +10,13 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
@@ -23,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from measures import ROOT, Measure, keep, note, seconds, show
+from measures import ROOT, Measure, keep, note, ratio, seconds, show
 from quickstart import PGSTEAD
 
 from pgstead.errors import PgsteadError
@@ -36,7 +38,12 @@ from support.webhook import webhook
 
 FAULTS = ("leader-dead", "leader-unplugged", "leader-frozen", "postgres-frozen", "bulk-load")
 MEDIAN, P95, MEGABYTES, PERCENT = 3.0, 4.0, 60, 3
-SLOWER = 0.3
+
+BEFORE, SLOWER, CHEAPER = "85d1c211", 0.3, 0.5
+"""Release 0.4.0, and the limits against it: seconds more of outage, a share of its idle cost."""
+
+REST = 20
+"""Seconds after which the agents and load balancers of a healthy cluster poll less."""
 
 STALL = 0.7
 """Seconds for which the leader's host stands still; the default limit is 1."""
@@ -70,6 +77,10 @@ class Cluster:
     def healthy(self) -> Any:
         """Its status, once all is well."""
         return json.loads(self.says("status", "--wait", "180", "--format", "json"))
+
+    def rest(self) -> None:
+        self.healthy()
+        time.sleep(REST)
 
     def leaders_host(self) -> str:
         members = (one for one in self.healthy()["members"] if one["role"] == "leader")
@@ -159,18 +170,54 @@ def outages(cluster: Cluster, fault: str, rounds: int, page: str = "failover") -
     ]
 
 
-def compared(earlier: Cluster, fault: str, rounds: int) -> list[Measure]:
-    """The outages with an earlier pgstead, and with this one after its `up` on the same hosts."""
-    before = outages(earlier, fault, rounds)
-    cluster = Cluster(earlier.file)
-    cluster.says("up", "--yes")
-    after = outages(cluster, fault, rounds)
-    slower = after[0].median - before[0].median
+def outages_after_rest(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
+    """Each round is a drill of its own, so that it hits a cluster at its slowest polling."""
+    values: dict[Measure, tuple[float, ...]] = defaultdict(tuple)
+    for _ in range(rounds):
+        cluster.rest()
+        for measure in outages(cluster, fault, 1):
+            values[replace(measure, values=())] += measure.values
     return [
-        *(replace(measure, what=f"before, {measure.what}") for measure in before),
-        *after,
-        Measure(f"{fault}: the median is slower by", (slower,), "s", SLOWER),
+        replace(measure, values=series if measure.unit else (sum(series),))
+        for measure, series in values.items()
+        if not measure.what.endswith("p95")
     ]
+
+
+def compared(earlier: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
+    """Idle cost and outages with an earlier pgstead, and on the same hosts with this one."""
+    cluster, fault = Cluster(earlier.file), wanted.faults[0]
+    before = outages_after_rest(earlier, fault, wanted.rounds)
+    idle_before = idle(earlier, wanted.idle) if wanted.idle else []
+    yield [replace(measure, what=f"before, {measure.what}") for measure in (*before, *idle_before)]
+    cluster.says("up", "--yes")
+    if wanted.idle:
+        costs = idle(cluster, wanted.idle)
+        yield [*costs, ratio("idle hosts: relative to before", costs[0], idle_before[0], CHEAPER)]
+    if after := outages_after_rest(cluster, fault, wanted.rounds):
+        slower = after[0].median - before[0].median
+        yield [*after, Measure(f"{fault}: the median is slower by", (slower,), "s", SLOWER)]
+
+
+@contextmanager
+def earlier_pgstead(before: str) -> Iterator[Path | None]:
+    """That program, or one that runs that commit's source; None if there is neither."""
+    if not before or Path(before).is_file():
+        yield Path(before).absolute() if before else None
+        return
+    with tempfile.TemporaryDirectory(prefix="pgstead-before-") as folder:
+        archive, program = Path(folder, "source.tar"), Path(folder, "pgstead")
+        try:
+            seconds(["git", "archive", f"--output={archive}", before, "src"], ROOT)
+        except (OSError, subprocess.CalledProcessError):
+            note(f"failover: no comparison, {before} is neither a program nor a commit here")
+            yield None
+            return
+        seconds(["tar", "-xf", archive, "-C", folder])
+        argv = ["env", f"PYTHONPATH={folder}/src", sys.executable, "-m", "pgstead"]
+        program.write_text(f'#!/bin/sh\nexec {shlex.join(argv)} "$@"\n')
+        program.chmod(0o755)
+        yield program
 
 
 def by_patroni_alone(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
@@ -230,24 +277,33 @@ def stalls(cluster: Cluster, count: int) -> list[Measure]:
     return found
 
 
+def idle_shares(cluster: Cluster, host: str, duration: int) -> dict[str, float]:
+    """Each service's percentage of a core on that host, with the programs that it starts."""
+    used = f"grep -H ^usage_usec /sys/fs/cgroup/system.slice/{cluster.units}/cpu.stat"
+    before, after = (
+        dict(re.findall(r"_([^_]+)\.service/\S+ (\d+)", text))
+        for text in on(host, f"{used}; sleep {duration}; echo; {used}").split("\n\n")
+    )
+    return {name: (int(after[name]) - int(before[name])) / duration / 10_000 for name in before}
+
+
 def idle(cluster: Cluster, duration: int) -> list[Measure]:
-    """Each agent's processor time, with that of its children, and its resident memory."""
-    cluster.healthy()
-    script = f"""
-        cd /sys/fs/cgroup/system.slice/{cluster.units}_agent.service
-        used() {{ sed -n 's/^usage_usec //p' cpu.stat; }}
-        used; sleep {duration}; used
-        awk '/^VmRSS/ {{ print $2 }}' /proc/$(head -n 1 cgroup.procs)/status
-    """
+    """The processor time of all hosts together, and of each service; the agents' memory."""
+    cluster.rest()
     with ThreadPoolExecutor() as pool:
-        answers = pool.map(on, cluster.hosts, [script] * len(cluster.hosts))
-        said = [[int(one) for one in answer.split()] for answer in answers]
-    percent = [(after - before) / duration / 10_000 for before, after, _ in said]
-    megabytes = [kibibytes * 1024 / 10**6 for _, _, kibibytes in said]
+        hosts = list(pool.map(lambda host: idle_shares(cluster, host, duration), cluster.hosts))
+    services: dict[str, float] = defaultdict(float)
+    for name, share in (service for host in hosts for service in host.items()):
+        services[name] += share
+    agent = f"$(head -n 1 /sys/fs/cgroup/system.slice/{cluster.units}_agent.service/cgroup.procs)"
+    memory = f"awk '/^VmRSS/ {{ print $2 }}' /proc/{agent}/status"
+    megabytes = max(int(on(host, memory)) for host in cluster.hosts) * 1024 / 10**6
+    busiest = max(host["agent"] for host in hosts)
     return [
-        Measure("idle agents: processor time", tuple(percent), "%"),
-        Measure("idle agents: processor time of the busiest", (max(percent),), "%", PERCENT),
-        Measure("idle agents: memory of the largest", (max(megabytes),), "MB", MEGABYTES),
+        Measure("idle hosts: share of a core", (sum(services.values()),), "%"),
+        *(Measure(f"idle hosts: {name}", (services[name],), "%") for name in sorted(services)),
+        Measure("idle agents: processor time of the busiest", (busiest,), "%", PERCENT),
+        Measure("idle agents: memory of the largest", (megabytes,), "MB", MEGABYTES),
     ]
 
 
@@ -259,20 +315,20 @@ class Wanted:
     faults: Sequence[str] = FAULTS
     load: float = 1
     stalls: int = 5
-    idle: int = 30
+    idle: int = 60
     without_agents: int = 0
     stack: Path | None = None
-    before: Path | None = None
+    before: str = BEFORE
 
 
-def parts(cluster: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
-    if wanted.before:
-        yield compared(replace(cluster, program=wanted.before), wanted.faults[0], wanted.rounds)
-    if wanted.idle:
+def parts(cluster: Cluster, wanted: Wanted, earlier: Path | None) -> Iterator[list[Measure]]:
+    if earlier:
+        yield from compared(replace(cluster, program=earlier), wanted)
+    elif wanted.idle:
         yield idle(cluster, wanted.idle)
     if wanted.stalls:
         yield stalls(cluster, wanted.stalls)
-    for fault in wanted.faults[bool(wanted.before) :] if wanted.rounds else ():
+    for fault in wanted.faults[bool(earlier) :] if wanted.rounds else ():
         yield outages(cluster, fault, wanted.rounds)
     if wanted.without_agents:
         yield by_patroni_alone(cluster, wanted.faults[0], wanted.without_agents)
@@ -287,9 +343,11 @@ def measure(wanted: Wanted | None = None) -> list[Measure]:
         note(f"failover: skipped, {reason}")
         return []
     try:
-        program = wanted.before or PGSTEAD
-        with nullcontext(wanted.stack) if wanted.stack else three_hosts(program) as file:
-            for part in parts(Cluster(file), wanted):
+        with (
+            earlier_pgstead(wanted.before) as earlier,
+            nullcontext(wanted.stack) if wanted.stack else three_hosts(earlier or PGSTEAD) as file,
+        ):
+            for part in parts(Cluster(file), wanted, earlier):
                 show(part)
                 sys.stdout.flush()
                 found += part
@@ -304,11 +362,11 @@ def main() -> None:
     parser.add_argument("--fault", action="append", help=f"by default {', '.join(FAULTS)}")
     parser.add_argument("--load", type=float, default=0, metavar="MINUTES", help="of full load")
     parser.add_argument("--stalls", type=int, default=0, help=f"how many, of {STALL} s each")
-    parser.add_argument("--idle", type=int, default=0, metavar="SECONDS", help="to watch agents")
+    parser.add_argument("--idle", type=int, default=0, metavar="SECONDS", help="without clients")
     parser.add_argument("--without-agents", type=int, default=0, help="rounds of the first fault")
     parser.add_argument("--stack", type=Path, help="a stack that is up on hosts made for tests")
     parser.add_argument(
-        "--before", type=Path, metavar="PGSTEAD", help="an earlier one, to compare the first fault"
+        "--before", default="", help="a commit or a pgstead, to compare idle cost and first fault"
     )
     given = parser.parse_args()
     names = ("rounds", "load", "stalls", "idle", "without_agents")
