@@ -133,7 +133,9 @@ def _for_ever(
                 if isinstance(step, KeepWatching):
                     fencer.release()
                     log.seen(step.reason, *_situation(last, step), wrong=step.closely)
-                    sleep(CLOSE_SECONDS if step.closely else CALM_SECONDS)
+                    # A leader that answers is only slow, and more questions would not help it.
+                    is_urgent = step.closely and not (last.leader_answers and last.leaders.on)
+                    sleep(CLOSE_SECONDS if is_urgent else CALM_SECONDS)
                 else:
                     fencer.act(step)
         except Unsafe as error:

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures import wait as wait_for
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from pgstead.agent.failover.cluster import Member
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import PatroniClient
+from pgstead.deadline import stretch
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.platforms.base import Power
 from pgstead.sentinel.lock import WatchedLock
@@ -20,16 +21,17 @@ from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target
 
 ANSWER_SECONDS = 0.5
-LEADERS_SECONDS = 0.3
-"""Timeouts for each part of a member's answer (connection, TLS, HTTP), which normally takes 10 ms.
-The leader's is shorter, since it is asked several times before its silence counts."""
+"""Timeout for each part of a standby's answer (connection, TLS, HTTP), normally 10 ms in all."""
+
+LEADERS_SECONDS, OPEN_SECONDS = 0.3, 3.0
+"""How long a look waits for the leader, whose silence counts only after several looks, and the
+timeout of that request. It stays open for the next looks: each new one would cost a slow leader
+another TLS handshake."""
 
 POWER_SECONDS = 2.0
 """Timeout for asking a platform whether machines are on: a hypervisor's host may hang."""
 
 TOO_LATE = Machine(None, reason="its platform did not answer in time")
-
-T = TypeVar("T")
 
 
 class PowerReader(Protocol):
@@ -54,6 +56,8 @@ class Observer:
     power_seconds: float = POWER_SECONDS
     clock: Callable[[], float] = time.monotonic
     late: dict[str, Future[Machine]] = field(default_factory=dict, init=False)
+    unanswered: dict[str, Future[Member]] = field(default_factory=dict, init=False)
+    """The request that the leader has left open in the last look, by its name."""
     pool: ThreadPoolExecutor = field(init=False)
 
     def __post_init__(self) -> None:
@@ -65,7 +69,8 @@ class Observer:
         at = self.clock()
         dcs, trouble = self._etcd()
         machines = self._machines(dcs)
-        members = self._members(dcs) if closely and dcs else None
+        unanswered, self.unanswered = self.unanswered, {}
+        members = self._members(dcs, unanswered) if closely and dcs else None
         powers = self._powers(machines)
         return Seen(
             at=at,
@@ -104,12 +109,27 @@ class Observer:
             dict.fromkeys(name for name in (leaders, *dcs.fenced) if name in known and name)
         )
 
-    def _members(self, dcs: Dcs) -> Callable[[], Mapping[str, Member]]:
+    def _members(
+        self, dcs: Dcs, unanswered: Mapping[str, Future[Member]]
+    ) -> Callable[[], Mapping[str, Member]]:
+        """Ask all of them in parallel; calling the result waits for the answers."""
         leader = dcs.leader.member if dcs.leader else ""
-        places = {place.name: place for place in self.target.members}
-        return self._gathered(
-            lambda name: _asked(places[name], self.target, leads=name == leader), places
-        )
+        requests = {
+            place.name: unanswered[leader]
+            if place.name == leader and leader in unanswered
+            else self.pool.submit(_asked, place, self.target, leads=place.name == leader)
+            for place in self.target.members
+        }
+        deadline = time.monotonic() + LEADERS_SECONDS * stretch()
+
+        def answer(name: str) -> Member:
+            seconds = max(deadline - time.monotonic(), 0) if name == leader else None
+            if wait_for([requests[name]], seconds).done:
+                return requests[name].result()
+            self.unanswered[name] = requests[name]
+            return Member(name, answers=False)
+
+        return lambda: {name: answer(name) for name in requests}
 
     def _powers(self, machines: Iterable[str]) -> dict[str, Machine]:
         """Whether they are on; the look does not wait for a platform that is slow to answer.
@@ -140,13 +160,6 @@ class Observer:
         healthy = self.pool.map(lambda endpoint: self.store.client.health(*endpoint).ok, elsewhere)
         return 2 * sum(healthy) > len(self.target.endpoints)
 
-    def _gathered(
-        self, ask: Callable[[str], T], names: Iterable[str]
-    ) -> Callable[[], Mapping[str, T]]:
-        """Ask about all of them in parallel; calling the result waits for the answers."""
-        asked = {name: self.pool.submit(ask, name) for name in names}
-        return lambda: {name: future.result() for name, future in asked.items()}
-
 
 def _leads(place: Place, dcs: Dcs) -> bool:
     return dcs.leader is not None and dcs.leader.member == place.name
@@ -154,7 +167,7 @@ def _leads(place: Place, dcs: Dcs) -> bool:
 
 def _asked(place: Place, target: Target, *, leads: bool) -> Member:
     """Ask a member for its status; a leader only whether it answers, which needs no query."""
-    seconds = LEADERS_SECONDS if leads else ANSWER_SECONDS
+    seconds = OPEN_SECONDS if leads else ANSWER_SECONDS
     client = PatroniClient(place.address, place.api_port, target.patroni_tls, seconds)
     if leads:
         return Member(place.name, client.answers())

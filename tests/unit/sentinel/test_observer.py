@@ -100,6 +100,33 @@ def test_a_close_look_asks_every_member(
     assert [one.name for one in seen.others] == ["b"]
 
 
+def test_a_slow_leader_is_asked_once_and_its_answer_counts_only_for_the_next_look(
+    observer: Observer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer, names = threading.Event(), []
+
+    def asked(place: Place, _target: Target, *, leads: bool) -> Member:
+        names.append(place.name)
+        return Member(place.name, answers=not leads or answer.wait(60))
+
+    def answer_late() -> None:
+        answer.set()
+        observer.unanswered["a"].result(60)
+        answer.clear()
+
+    monkeypatch.setattr(module, "_asked", asked)
+    assert [observer.look(True).leader_answers for _ in range(2)] == [False, False]
+    answer_late()
+    assert observer.look(True).leader_answers is True
+    assert sorted(names) == ["a", "b", "b", "b"]
+
+    observer.look(True)
+    answer_late()
+    observer.look(False)
+    assert observer.look(True).leader_answers is False
+    answer.set()
+
+
 @pytest.mark.parametrize(
     ("error", "words"),
     [
