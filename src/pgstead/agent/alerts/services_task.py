@@ -5,7 +5,7 @@ They are two because OpenStack's user data has no room for this one.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -32,9 +32,20 @@ _SERVICES_PAUSE = 15.0
 def run_services(agent: Agent, settings: Mapping[str, Any]) -> None:
     """`settings` name the own `machine`, and have the `units` of each machine on this host."""
     while True:
+        is_well = agent.is_settled and _all_run(settings["units"].values())
         for machine, units in settings["units"].items():
-            CAUSES[machine] = causes_of(agent.member, machine, units, settings["machine"])
+            CAUSES[machine] = (
+                {} if is_well else causes_of(agent.member, machine, units, settings["machine"])
+            )
         agent.pause(_SERVICES_PAUSE)
+
+
+def _all_run(machines: Iterable[Mapping[str, str]]) -> bool:
+    """One program asks for the units of all machines."""
+    with suppress(OSError):
+        states = unit_states({unit: unit for units in machines for unit in units.values()})
+        return all(service.state == RUNNING for service in states)
+    return False
 
 
 def causes_of(

@@ -49,12 +49,16 @@ def _load_libpq() -> ctypes.CDLL:
 
 
 @cache
-def _libpq() -> ctypes.CDLL:
+def libpq_functions() -> ctypes.CDLL:
     found = _load_libpq()
     handle, text, number = ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int
     texts = ctypes.POINTER(text)
     for name, result, *arguments in (
         ("PQconnectdbParams", handle, texts, texts, number),
+        ("PQconnectStartParams", handle, texts, texts, number),
+        ("PQconnectPoll", number, handle),
+        ("PQconnectionUsedPassword", number, handle),
+        ("PQsocket", number, handle),
         ("PQpingParams", number, texts, texts, number),
         ("PQstatus", number, handle),
         ("PQserverVersion", number, handle),
@@ -73,7 +77,7 @@ def _libpq() -> ctypes.CDLL:
     return found
 
 
-def _libpq_arrays(options: dict[str, str]) -> tuple[object, object, int]:
+def libpq_arrays(options: dict[str, str]) -> tuple[object, object, int]:
     array = ctypes.c_char_p * (len(options) + 1)
     return array(*map(str.encode, options)), array(*map(str.encode, options.values())), 0
 
@@ -122,7 +126,7 @@ class SqlSession:
 
     def rows(self, sql: str) -> list[list[str]]:
         """The result as texts; NULL is an empty one. Raises `SqlError`."""
-        pq = _libpq()
+        pq = libpq_functions()
         if self._handle is None:
             try:
                 self._connect(self._options)
@@ -144,25 +148,29 @@ class SqlSession:
             pq.PQclear(result)
 
     def _connect(self, options: dict[str, str]) -> None:
-        pq = _libpq()
-        self._handle = pq.PQconnectdbParams(*_libpq_arrays(options))
+        pq = libpq_functions()
+        self._handle = self._log_in(options)
         if pq.PQstatus(self._handle) != _CONNECTION_OK:
             raise self._failure()
         takes_sql = options.get("replication") != "true"
         if takes_sql and (pins := pin_newer(pq.PQserverVersion(self._handle) // 10000)):
             self.rows(pins)
 
+    def _log_in(self, options: dict[str, str]) -> int | None:
+        handle: int | None = libpq_functions().PQconnectdbParams(*libpq_arrays(options))
+        return handle
+
     def ping(self) -> bool | None:
         """Whether the server takes connections; None if it does not answer. No password is sent."""
-        said = _libpq().PQpingParams(*_libpq_arrays({**self._place, "sslmode": "prefer"}))
+        said = libpq_functions().PQpingParams(*libpq_arrays({**self._place, "sslmode": "prefer"}))
         return {_PING_OK: True, _PING_REJECT: False}.get(said)
 
     def close(self) -> None:
         if self._handle is not None:
-            _libpq().PQfinish(self._handle)
+            libpq_functions().PQfinish(self._handle)
         self._handle = None
 
     def _failure(self) -> SqlError:
-        said = _libpq().PQerrorMessage(self._handle).decode(errors="replace")
+        said = libpq_functions().PQerrorMessage(self._handle).decode(errors="replace")
         self.close()
         return SqlError(" ".join(said.split()))

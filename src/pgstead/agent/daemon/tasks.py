@@ -33,6 +33,7 @@ class Agent:
         self._events: deque[dict[str, Any]] = deque(self.note("events") or (), KEPT_EVENTS)
         self._reports: dict[str, dict[str, Any]] = {}
         self._lease = [0]
+        self._settled_until = [0.0]
         self._moved: dict[str, float] = {}
 
     def for_task(self, name: str) -> Agent:
@@ -47,6 +48,17 @@ class Agent:
     @lease.setter
     def lease(self, granted: int) -> None:
         self._lease[0] = granted
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the task `failover` has just found this server and its leader at work.
+
+        Other tasks then leave out questions whose answers follow from that.
+        """
+        return time.monotonic() < self._settled_until[0]
+
+    def settle(self, seconds: float) -> None:
+        self._settled_until[0] = time.monotonic() + seconds
 
     @property
     def events(self) -> list[dict[str, Any]]:

@@ -55,6 +55,7 @@ class WebLink:
 
     def _connection(self) -> http.client.HTTPSConnection:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.set_ecdh_curve("prime256v1")  # with another, Patroni lets the handshake begin again
         context.load_verify_locations(self._tls.ca)
         if self._tls.certificate:
             context.load_cert_chain(self._tls.certificate, self._tls.key)

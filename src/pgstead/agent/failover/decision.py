@@ -83,6 +83,15 @@ def lasting_hindrance(view: EtcdView) -> str:
     return next((reason for holds, reason in reasons if holds), "")
 
 
+def is_in_order(view: EtcdView) -> bool:
+    """Whether the leader's note is complete, and every other member streams on its timeline."""
+    leader, note = view.members.get(view.leader), view.last_leader
+    if leader is None or not (note and note.since) or view.unfit:
+        return False
+    others = (member for member in view.members.values() if member is not leader)
+    return all(member.streams and member.timeline == leader.timeline for member in others)
+
+
 def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
     """Suspect a leader that has failed, and make the promise once the others agree."""
     own_vote, server = view.vote_of(seen.me), seen.server

@@ -27,7 +27,7 @@ class LeaderHealth:
     ) -> None:
         self.address, self.since = address, since
         self._own, self._disk = own, disk
-        self._answers = LeaderProbe(own.member, address, stall / 10)
+        self._answers = LeaderProbe(own.member, address, stall / 5)
         self._commits = CommitProbe(own.member, address, own)
         self._connections = ConnectionProbe(own.member, address)
         self._peers: dict[str, PeerProbe] = {}

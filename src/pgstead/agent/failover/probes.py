@@ -16,6 +16,7 @@ from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.observation import OwnServer
+from pgstead.agent.failover.probe_session import ProbeSession
 
 _OWN_QUERY = """
 SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), sender_host,
@@ -75,7 +76,7 @@ class Probe(threading.Thread):
         return 0.0 if waiting is None else now - waiting
 
     def run(self) -> None:
-        with closing(SqlSession(self.member, self.address)) as session:
+        with closing(ProbeSession(self.member, self.address)) as session:
             failures = 0
             while not self.ended:
                 asked = time.monotonic()
@@ -89,10 +90,10 @@ class Probe(threading.Thread):
                     self.waiting, self.answered = None, True
                 time.sleep(_RETRY_SECONDS if failures > _QUICK_RETRIES else self.interval)
 
-    def _ask(self, session: SqlSession, asked: float) -> None:
+    def _ask(self, session: ProbeSession, asked: float) -> None:
         raise NotImplementedError
 
-    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+    def _is_alive_despite_error(self, session: ProbeSession) -> bool:
         """A refusal such as "too many clients" is a sign of life."""
         return session.ping() is not None
 
@@ -100,12 +101,14 @@ class Probe(threading.Thread):
 class LeaderProbe(Probe):
     """Finds a silent leader. One whose server is down while its Patroni runs is left to Patroni."""
 
-    def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002
+    def _ask(self, session: ProbeSession, asked: float) -> None:  # noqa: ARG002
         session.rows("SELECT")
 
-    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+    def _is_alive_despite_error(self, session: ProbeSession) -> bool:
         if super()._is_alive_despite_error(session):
             return True
+        if session.is_logging_in:
+            return False
         member, address = self.member, str(self.address)
         with suppress(OSError):
             try:
@@ -130,7 +133,7 @@ class CommitProbe(Probe):
         self._own = own
         self._large_passed, self._is_large_lost = 0.0, False
 
-    def _ask(self, session: SqlSession, asked: float) -> None:
+    def _ask(self, session: ProbeSession, asked: float) -> None:
         self._is_large_lost = False
         if asked - self._own.advanced < self.interval / 2:
             return
@@ -141,7 +144,7 @@ class CommitProbe(Probe):
             session.rows(_LARGE_QUERY)
             self._large_passed = asked
 
-    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+    def _is_alive_despite_error(self, session: ProbeSession) -> bool:
         return not self._is_large_lost and super()._is_alive_despite_error(session)
 
 
@@ -154,7 +157,7 @@ class ConnectionProbe(Probe):
     def __init__(self, member: LocalMember, address: str) -> None:
         super().__init__(member, address, _LARGE_PAUSE)
 
-    def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002
+    def _ask(self, session: ProbeSession, asked: float) -> None:  # noqa: ARG002
         place = (str(self.address), self.member.port)
         while not self.ended:
             try:
@@ -193,14 +196,14 @@ class PeerProbe(Probe):
         backoff = min(max(self._failed_at - self._began, 0.0), _LONGEST_BACKOFF)
         return max(now - self._failed_at - backoff, 0.0)
 
-    def _ask(self, session: SqlSession, asked: float) -> None:
+    def _ask(self, session: ProbeSession, asked: float) -> None:
         session.rows(_LARGE_QUERY)
         with closing(self._replication):
             self._replication.rows("IDENTIFY_SYSTEM")
         if time.monotonic() - asked > SLOW_DISK_SECONDS:
             self._failed_at = time.monotonic()
 
-    def _is_alive_despite_error(self, session: SqlSession) -> bool:  # noqa: ARG002
+    def _is_alive_despite_error(self, session: ProbeSession) -> bool:  # noqa: ARG002
         self._failed_at = time.monotonic()
         return False
 
@@ -214,7 +217,7 @@ class FollowerProbe(Probe):
 
     followed = 0.0
 
-    def _ask(self, session: SqlSession, asked: float) -> None:
+    def _ask(self, session: ProbeSession, asked: float) -> None:
         rows, own = session.rows(_FOLLOWER_QUERY), self.member.address
         if rows and f"host={own}" in rows[0][0].split() and rows[0][1] == own:
             self.followed = asked
@@ -240,7 +243,7 @@ class OwnProbe(Probe):
         is_stalled = now - self._last_answer > _STALLED * self.interval
         return 0.0 if is_stalled else now - self._steady_since
 
-    def _ask(self, session: SqlSession, asked: float) -> None:
+    def _ask(self, session: ProbeSession, asked: float) -> None:
         ((recovering, received, replayed, sender, age),) = session.rows(_OWN_QUERY)
         standby, now = recovering == "t", time.monotonic()
         self._steady_since, self._last_answer = now - self.steady(now), now
@@ -251,7 +254,7 @@ class OwnProbe(Probe):
         if age:
             self.received = asked - max(float(age), 0.0)
 
-    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+    def _is_alive_despite_error(self, session: ProbeSession) -> bool:
         serves = session.ping()
         self.server = OwnServer(primary=self.server.primary and bool(serves))
         return False

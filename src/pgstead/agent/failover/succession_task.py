@@ -60,8 +60,13 @@ class _Succession:
         self._led_at = time.monotonic()
         """When a member last had the leader key."""
         self._awaited: tuple[str, ...] = ()
+        self._was_settled = False
 
     def round(self) -> None:
+        was_settled, self._was_settled = self._was_settled, self._agent.is_settled
+        if was_settled and self._was_settled:
+            self._led_at = time.monotonic()
+            return
         view, now = etcd_view(self._etcd.read()), time.monotonic()
         leader, own = view.members.get(view.leader), view.members.get(self._member.name)
         if view.leader:

@@ -16,7 +16,7 @@ from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS,
 from pgstead.agent.daemon.member import address_in
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
-from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step
+from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, is_in_order, next_step
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.leader_health import COMMIT_SECONDS, LeaderHealth
@@ -42,8 +42,12 @@ from pgstead.agent.failover.steps import (
     Wait,
 )
 
-_CALM_SECONDS, _CLOSE_SECONDS = 1.0, 0.02
-"""Between two reads of etcd: while all is well, and in the middle of a failover."""
+_SETTLED_SECONDS, _CALM_SECONDS, _CLOSE_SECONDS = 4.0, 1.0, 0.02
+"""Between two reads of etcd: while all is well, while there is nothing to do, and in the middle of
+a failover. The probes end each of these pauses as soon as they find trouble."""
+
+_SETTLING_SECONDS = 10.0
+"""For so long all must have been well."""
 
 _FILTER_SECONDS, _BLOCK_SECONDS = 10.0, 0.2
 """Between two checks of the packet filter: without a promise, and with one."""
@@ -61,16 +65,22 @@ class Gatekeeper(threading.Thread):
         self.tenure, self.ended = Tenure(), False
         self._agent, self._own, self._packets, self._stall = agent, own, packets, stall
         self._followers: dict[str, FollowerProbe] = {}
+        self._doubt = threading.Event()
 
     @property
     def followed(self) -> float:
         return max((probe.followed for probe in list(self._followers.values())), default=0.0)
+
+    def have_all_followed(self, since: float) -> bool:
+        return all(probe.followed > since for probe in self._followers.values())
 
     def learn(self, view: EtcdView, asked: float) -> None:
         """Ask the voters while this server is a primary that could be deposed."""
         member = self._agent.member
         tenure = self.tenure.after(view, member.name, asked)
         self.tenure = tenure if self._own.server.primary else Tenure()
+        if self.tenure.doubted:
+            self._doubt.set()
         last = self.tenure.view
         wanted = {last.addresses.get(name, "") for name in last.voters} - {""} if last else set()
         for address in set(self._followers) - wanted:
@@ -92,7 +102,11 @@ class Gatekeeper(threading.Thread):
                 with suppress(OSError):  # the task reports a packet filter that fails
                     self._packets.set_gate(state)
                     self._agent.event("decided", self._describe(state))
-            time.sleep(self._stall / (20 if self.tenure.view else 2))
+            # An answer that is so fresh keeps the gate open for longer than the longer pause.
+            is_sure = state == GATE_OPEN and now - self.followed < self._stall / 2
+            is_idle = self.tenure.view is None or (is_sure and not self.tenure.doubted)
+            self._doubt.wait(self._stall / (2 if is_idle else 20))
+            self._doubt.clear()
         for probe in self._followers.values():
             probe.ended = True
 
@@ -140,6 +154,7 @@ class FailoverWatch:
         self._term = self._announced_term = self._calm_elections = 0
         self._check_filter_at = self._check_lease_at = 0.0
         self._lease_ends, self._filter_trouble, self._explained = False, "", False
+        self._troubled_at = time.monotonic()
         self._failure = ""
         """How the leader has failed, in words; empty while it works."""
 
@@ -151,6 +166,13 @@ class FailoverWatch:
             step = next_step(seen)
             check_step(step, seen)
             self._report(seen)
+            if step != Wait() or not self._is_well(seen):
+                self._troubled_at = time.monotonic()
+            if seen.view and time.monotonic() - self._troubled_at > _SETTLING_SECONDS:
+                self._agent.settle(_SETTLED_SECONDS + _CALM_SECONDS)
+                self._wait_while_settled(seen.view)
+                continue
+            self._agent.settle(0)
             if isinstance(step, Wait):
                 self._wait(_CLOSE_SECONDS * self._stall if step.closely else _CALM_SECONDS)
                 continue
@@ -171,13 +193,39 @@ class FailoverWatch:
         if self._packets.gate != GATE_OPEN:
             self._packets.set_gate(GATE_OPEN)
 
+    def _is_well(self, seen: Observation) -> bool:
+        view = seen.view
+        if view is None or seen.leader_failed or self._why_not_ready(seen):
+            return False
+        return is_in_order(view) and self._are_probes_well(view)
+
+    def _are_probes_well(self, view: EtcdView) -> bool:
+        server, leader, now = self._own.server, self._leader, time.monotonic()
+        if self._lateness(now) > self._stall / 3 or not self._disk.good_for(now):
+            return False
+        if leader is None:
+            return server.primary and self._gate.have_all_followed(now - self._stall)
+        return server.sender == view.address and leader.commit_waits_for(now) < 1.0
+
+    def _wait_while_settled(self, view: EtcdView) -> None:
+        """It notices a silent leader with time to spare, and is back in time for the lease."""
+        now = time.monotonic()
+        until = now + _SETTLED_SECONDS
+        if self._leader is not None:
+            until = min(until, max(self._check_lease_at, now + _CALM_SECONDS))
+        while (left := until - time.monotonic()) > 0:
+            time.sleep(min(self._stall / 4, left, _CALM_SECONDS))
+            if not self._are_probes_well(view):
+                return
+
     def _wait(self, seconds: float) -> None:
         """Wait so long, or until the leader, or this leader's voters, are late with an answer."""
         until, tick = time.monotonic() + seconds, min(self._stall / 10, seconds)
         if self._silence(time.monotonic()) > 5 * self._stall:  # the others still hear it
             time.sleep(self._stall / 4)
         while time.monotonic() < until:
-            time.sleep(tick)
+            until_failed = self._stall - self._silence(time.monotonic())
+            time.sleep(until_failed if 0 < until_failed < tick else tick)
             now = time.monotonic()
             has_stalled = self._leader and self._leader.stalled_for(now) > self._commit_limit
             if self._lateness(now) > self._stall / 3 or (has_stalled and not self._failure):

@@ -34,6 +34,9 @@ from pgstead.agent.postgres.collations import (
 _TICK_SECONDS, _ASK_SECONDS = 0.5, 5.0
 """Between two looks at the server's process, and between two questions to it."""
 
+_UNUSED_SECONDS = 30.0
+"""Between two questions to a settled server that uses no collation of a library."""
+
 _UNSEEN_SECONDS = 60.0
 """After its start, a standby waits for so long for a database that cannot be asked."""
 
@@ -124,7 +127,8 @@ class CollationTagger:
             self._verdict = UNKNOWN if self._verdict == SAME else self._verdict
             self._publish()
         is_urgent = server and self._verdict == UNKNOWN and now - self._started_at < _UNSEEN_SECONDS
-        if is_urgent or now - self._asked_at >= _ASK_SECONDS:
+        pause = _UNUSED_SECONDS if self._agent.is_settled and not self._verdict else _ASK_SECONDS
+        if is_urgent or now - self._asked_at >= pause:
             self._asked_at = now
             if server:
                 self._ask_server()

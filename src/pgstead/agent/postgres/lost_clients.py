@@ -85,13 +85,22 @@ def _backends_with(inodes: set[str]) -> Iterator[tuple[int, str]]:
                         yield int(process.name), inode
 
 
+def _retry_counts() -> list[str]:
+    """The kernel's counters, of which one rises whenever it tries a silent peer again."""
+    names, counts = map(str.split, Path("/proc/net/netstat").read_text().splitlines()[:2])
+    return [count for name, count in zip(names, counts) if name in ("TCPTimeouts", "TCPWinProbe")]
+
+
 @task("lost-clients")
 def run_lost_clients(agent: Agent, settings: Mapping[str, Any]) -> None:
     """A client may be silent for `seconds`."""
     member, watch = agent.member, SilenceWatch(settings["seconds"])
+    counts: list[str] = []
     while True:
         found: list[SilentClient] = []
-        for address in member.addresses:
+        before, counts = counts, _retry_counts()
+        # Listing connections walks the kernel's whole hash table, which takes milliseconds.
+        for address in member.addresses if watch.known or counts != before else ():
             table = Path("/proc/net/tcp6" if ":" in address else "/proc/net/tcp").read_text()
             found += silent_clients(table, address, member.port)
         if peers := {one.inode: one.peer for one in watch.lost(found, time.monotonic())}:

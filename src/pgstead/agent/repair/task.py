@@ -367,6 +367,8 @@ class _Repairs:
         """`serves`, `absent` if nobody tries to start the server, or else Patroni's word."""
         if self.member.api is None:
             return _standalone_state(self.member.data)
+        if self.agent.is_settled:
+            return "serves"
         with suppress(OSError):
             _, said = web_request(f"{self.member.api}/patroni", self.member.tls, timeout=30)
             if isinstance(said, dict):

@@ -1,0 +1,60 @@
+"""A probe's session with another member, which does not add to the load of a slow server."""
+
+from __future__ import annotations
+
+import select
+import time
+
+from pgstead.agent.daemon.libpq import SqlError, SqlSession, libpq_arrays, libpq_functions
+
+_LONGEST_LOGIN = 30.0
+"""Seconds after which even a login that the server has accepted is given up."""
+
+_CONNECTION_BAD, _CONNECTION_STARTED, _POLLING_READING, _POLLING_WRITING = 1, 2, 1, 2
+"""From libpq-fe.h."""
+
+_AWAITED_EVENTS = {_POLLING_READING: select.POLLIN, _POLLING_WRITING: select.POLLOUT}
+
+
+class ProbeSession(SqlSession):
+    """A login that takes over `connect_timeout` is an error, but the next call continues it.
+
+    A new one would cost the server another process and another TLS handshake, and end no sooner.
+    """
+
+    _login: int | None = None
+    _login_began, _polling = 0.0, _POLLING_WRITING
+
+    @property
+    def is_logging_in(self) -> bool:
+        return self._login is not None
+
+    def ping(self) -> bool | None:
+        """The server answers a ping by asking for a password, which a login may still wait for."""
+        if self.is_logging_in and not libpq_functions().PQconnectionUsedPassword(self._login):
+            return None
+        return super().ping()
+
+    def close(self) -> None:
+        libpq_functions().PQfinish(self._login)
+        self._login = None
+        super().close()
+
+    def _log_in(self, options: dict[str, str]) -> int | None:
+        pq, now = libpq_functions(), time.monotonic()
+        if self._login is None:
+            self._login = pq.PQconnectStartParams(*libpq_arrays(options))
+            self._login_began, self._polling = now, _POLLING_WRITING
+        deadline = now + float(options["connect_timeout"])
+        while self._polling in _AWAITED_EVENTS and pq.PQstatus(self._login) != _CONNECTION_BAD:
+            poller = select.poll()
+            poller.register(pq.PQsocket(self._login), _AWAITED_EVENTS[self._polling])
+            if not poller.poll(1000 * max(deadline - time.monotonic(), 0)):
+                # The kernel tries a host that it does not reach less and less often.
+                is_unreached = pq.PQstatus(self._login) == _CONNECTION_STARTED
+                if is_unreached or deadline - self._login_began > _LONGEST_LOGIN:
+                    self.close()
+                raise SqlError("the login timed out")
+            self._polling = pq.PQconnectPoll(self._login)
+        handle, self._login = self._login, None
+        return handle
