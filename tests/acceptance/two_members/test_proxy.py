@@ -55,6 +55,25 @@ def test_each_endpoint_has_its_servers(stack: Stack) -> None:
     eventually(lambda: found.up("api") == {leader}, DEADLINE)
 
 
+def test_checks_that_can_only_fail_are_suspended_until_the_leader_is_in_doubt(stack: Stack) -> None:
+    leader = stack.leader()
+    standby = next(name for name in stack.roles() if name != leader)
+    proxy, needless = (
+        members(stack).proxy,
+        {("primary_checks", standby), ("read_only_checks", leader)},
+    )
+
+    def suspended_checks() -> set[tuple[str, str]]:
+        checked = (server for server in proxy.servers() if server.proxy.endswith("_checks"))
+        return {(server.proxy, server.name) for server in checked if not server.check}
+
+    eventually(lambda: suspended_checks() == needless, DEADLINE)
+    reload(stack)  # a check that stayed suspended through it would never run again
+    eventually(lambda: suspended_checks() == needless, DEADLINE)
+    with frozen(stack, leader, only="patroni"):
+        eventually(lambda: not suspended_checks(), DEADLINE)
+
+
 def test_the_api_endpoint_reaches_the_primarys(stack: Stack) -> None:
     found, leading = members(stack), stack.leader()
     eventually(lambda: found.up("api") == {leading}, DEADLINE)

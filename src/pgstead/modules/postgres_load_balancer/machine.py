@@ -73,6 +73,7 @@ TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
 POOLER_SCRIPT = "/etc/haproxy/pooler.lua"
 GRACE = "/etc/haproxy/grace.lua"
+CHECKS = "/etc/haproxy/checks.lua"
 READERS = "/etc/haproxy/readers.lua"
 ROUTE = "/etc/haproxy/route.lua"
 LEADER = "/etc/haproxy/leader.lua"
@@ -212,6 +213,7 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
     haproxy, is_reachable = variables.haproxy, not context.unreachable
     checked = "primary_checks" if haproxy.members else "primary"
     hands_over = is_reachable and haproxy.statistics.enabled
+    suspends_checks = is_reachable and haproxy.read_only.enabled and bool(haproxy.members)
     # Keeps what HAProxy itself does not keep across a reload, and closes ports.
     yield _lua(
         RELOAD,
@@ -222,7 +224,11 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
         handover=hands_over,
+        suspends_checks=suspends_checks,
     )
+    if suspends_checks:
+        # Spares the members the checks that can only fail.
+        yield _lua(CHECKS)
     if is_reachable and haproxy.read_only.enabled:
         # Lets pgstead drain a standby.
         readers = "read_only_checks" if haproxy.members else "read_only"
@@ -232,10 +238,16 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
         yield _lua(POOLER_SCRIPT, checked=checked, socket=path(POOLER_SOCKET))
     if is_reachable and (length := grace(haproxy.timings)):
         # Keeps the sessions of a leader whose Patroni alone does not answer.
-        yield _lua(GRACE, backend=checked, grace=length, answer=POSTGRES_ANSWER)
+        yield _lua(
+            GRACE,
+            backend=checked,
+            grace=length,
+            answer=POSTGRES_ANSWER,
+            suspends_checks=suspends_checks,
+        )
     if context.balancers != 1:
         # Leaves a leader which is out of reach to the other load balancers.
-        yield _lua(ROUTE)
+        yield _lua(ROUTE, suspends_checks=suspends_checks)
     if hands_over:
         # Lets a handover hold new writers, and then name the new leader.
         yield _lua(LEADER, socket=path(HANDOVER_SOCKET), checked=checked, longest=PAUSE_SECONDS)

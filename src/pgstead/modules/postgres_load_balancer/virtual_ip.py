@@ -76,6 +76,7 @@ def virtual_ip_software(
         verdict=path(VERDICT),
         lifetime=LIFETIME,
     )
+    is_reachable = not context.unreachable  # cheaper checks are not worth replacing a machine for
     lua = render(
         "pgstead.agent",
         "load_balancer/virtual_ip.lua.j2",
@@ -84,6 +85,7 @@ def virtual_ip_software(
         hexadecimal=ip_address(virtual).packed.hex() if six else "",
         port=variables.haproxy.port,
         others=others,
+        is_reachable=is_reachable,
         patience=_patience(variables.haproxy.checks),
     )
     serves = call(SCRIPT, "serves", bracketed(address), str(port))
@@ -107,6 +109,8 @@ def virtual_ip_software(
                 "load_balancer/virtual-ip.sh.j2",
                 run=path(RUN),
                 serves=" ".join(map(word, serves)),
+                is_reachable=is_reachable,
+                endpoint=f"{bracketed(address)}:{port}",
                 virtual=virtual,
                 version=ip_address(virtual).version,
                 preferred="0 nodad" if six else LIFETIME,

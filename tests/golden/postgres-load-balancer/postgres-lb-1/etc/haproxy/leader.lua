@@ -45,6 +45,7 @@ end
 
 core.register_service("leader", "http", function(applet)
   if applet.method == "POST" then
+    if doubt_leader then doubt_leader() end -- see checks.lua
     if applet.qs == "" then hold() else lead(applet.qs) end
   end
   applet:set_status(200)

@@ -47,6 +47,7 @@ local function try(name, server, stats)
     return
   end
   failures[name] = (failures[name] or 0) + 1
+  doubt_leader() -- see checks.lua
   if is_open and failures[name] >= (reached[name] and 3 or 1) then
     core.Warning("no clients for " .. name .. ": its Patroni answers, but its PostgreSQL is out of reach")
     server:set_weight("0")
@@ -66,6 +67,6 @@ core.register_task(function()
         if is_closed then server:set_weight("1") end
       end
     end
-    core.msleep(300)
+    rest(300)
   end
 end)

@@ -81,6 +81,6 @@ core.register_task(function()
   -- After a reload, only the new worker checks the servers.
   while tostring(core.get_info().Stopping) ~= "1" do
     watch()
-    core.msleep(150)
+    rest(150)
   end
 end)

@@ -14,6 +14,7 @@ local PAUSE = 1 -- seconds
 local BACKEND, ADDRESS, STATE, SINCE, CHECK, PORT, COLUMNS = 2, 5, 6, 10, 11, 19, 20
 local FIRST_RESULT = 3 -- a lower status means that no check has ended yet
 local DOWN = "0"
+local CHECK_FLAGS, ENABLED = 14, 4
 
 -- A row of words for each server, as the worker that checks sees it; none if it does not answer.
 local function servers()
@@ -45,6 +46,7 @@ local function keep(rows)
   local lines = { "1" } -- the version of the format
   for _, words in ipairs(rows) do
     words[SINCE] = "0" -- it would differ each second
+    words[CHECK_FLAGS] = tonumber(words[CHECK_FLAGS]) | ENABLED -- whatever checks.lua has suspended
     lines[#lines + 1] = table.concat(words, " ", 1, COLUMNS)
   end
   local text = table.concat(lines, "\n") .. "\n"
@@ -121,6 +123,6 @@ core.register_task(function()
     local primary = has_server("primary")
     listen("primary", primary)
     listen("read_only", has_server("read_only"))
-    core.msleep(primary and 200 or 20)
+    rest(primary and 200 or 20)
   end
 end)

@@ -57,6 +57,7 @@ local function reason()
   local heard_now = core.backends.balancers:get_stats().act
   if heard_now < heard_before then doubts = 3 end
   heard_before = heard_now
+  if doubts == 0 and all_is_well then return nil, 0.1 end -- see checks.lua
   local is_handover = writers_wait and writers_wait() -- see leader.lua
   if doubts == 0 and (is_handover or core.backends.primary:get_stats().act > 0) then return nil, 0.1 end
   local tried = {}
@@ -103,7 +104,7 @@ core.register_task(function()
   while true do
     local why, pause = reason()
     -- After a reload, only the new worker checks the servers.
-    if tostring(core.get_info().Stopping) == "1" then return end
+    if (why or told ~= 0) and tostring(core.get_info().Stopping) == "1" then return end
     since = why and (since or now())
     local leaves = why and (told == 1 or now() - since >= PATIENCE[why] or not holds())
     local verdict = leaves and 1 or 0
