@@ -3,16 +3,15 @@
 name: shop
 platform:
   kind: libvirt
-  # with several hosts, the members of each kind are spread over them:
-  # hosts:
-  #   a: {uri: qemu+ssh://root@a.example.org/system}
-  #   b: {uri: qemu+ssh://root@b.example.org/system}
+  # several hosts need a network that bridges to their LAN: see docs/libvirt.md
   uri: qemu:///system
-  # a volume of the pool, or a file of this machine
-  image: debian-12.qcow2
-  pool: default
+  # a volume of a pool, or a file; `pgstead image build` in this folder writes this one
+  image: ./pgstead.qcow2
+  # pgstead creates this pool; to use one that exists, name it and remove `pools`
+  pool: pgstead-shop
+  pools: {pgstead-shop: {path: /var/lib/libvirt/images/pgstead-shop}}
   network: default
-  # outside of the network's DHCP range
+  # pgstead reserves the machines' addresses in the network's DHCP
   addresses: 192.168.122.10-192.168.122.40
   admin: {user: admin}
 cluster:
@@ -24,7 +23,8 @@ cluster:
     synchronous: {strict: true, node_count: 1}
     machine: {vcpus: 4, memory: 8192, data_size: 50}
     allowed_networks: [192.168.122.0/24]
-    # a virtual machine whose Patroni hangs is reset by its own device
+    # a virtual machine whose Patroni hangs is reset by its own device; Debian 12's cloud image
+    # lacks its driver, and needs softdog
     watchdog: i6300esb
   etcd:
     members: 3

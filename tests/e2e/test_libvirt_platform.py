@@ -6,10 +6,14 @@ first boot. Emulation only; nothing leaves the daemon's namespaces.
 
 from __future__ import annotations
 
+import os
+import shlex
+import subprocess
 import threading
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from pathlib import Path
+from typing import IO, Any
 
 import pytest
 
@@ -17,18 +21,22 @@ pytest.importorskip("libvirt")
 pytest.importorskip("pycdlib")
 
 
+import libvirt
+
 from pgstead.engine.resource import Data, Present, Recorded, Unknown
 from pgstead.errors import NotReady, PlatformError, Refused
-from pgstead.machine import Command, Disk, File, Package, Size
+from pgstead.machine import Command, Disk, File, Machine, Package, Size
 from pgstead.platforms.cloud_init.script import DONE
-from pgstead.platforms.libvirt import LibvirtPlatform, domains, volumes
+from pgstead.platforms.libvirt import LibvirtPlatform, domains, reservations, volumes
 from pgstead.platforms.libvirt.connection import why_no_kvm
+from pgstead.platforms.libvirt.resources import RESERVED
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
-from support.dummy_guest import DummyGuest
+from support import apparmor
+from support.dummy_guest import DummyGuest, seed_files
 from support.libvirt import why_not
-from support.libvirt_stack import LibvirtStack, digest, run
+from support.libvirt_stack import LibvirtStack, define_as_release_0_4, digest, run
 from support.machines import CONFIGURATION, SECRET, machine
-from support.talking_disk import SAYS, talking_disk
+from support.talking_disk import SAYS, talking_disk, talking_qcow2
 
 pytestmark = [
     pytest.mark.real,
@@ -36,6 +44,7 @@ pytestmark = [
 ]
 
 ADDRESS = "machine.thing-1"
+INACTIVE = libvirt.VIR_DOMAIN_XML_INACTIVE
 
 
 def domain_of(stack: LibvirtStack) -> Any:
@@ -222,14 +231,137 @@ def test_what_does_not_exist_is_named_with_what_does(
     assert stack.volumes() == {"base.img"}, "nothing half made"
 
 
-def test_a_first_boot_that_fails_says_which_module_did(stack: LibvirtStack) -> None:
+def create_until(stack: LibvirtStack, wanted: Machine, title: str) -> None:
+    """Begin to create a machine, and stop before the step whose title begins like this."""
+    resource = stack.resource_of(wanted)
+    record = Recorded(ADDRESS, "machine", {}, "creating", (), resource.place)
+    stack.records.setdefault(ADDRESS, record)
+    for step in stack.platform().create(resource, {"state": "existing"}):
+        if step.title.startswith(title):
+            return
+        step.run()
+
+
+def volume_file(stack: LibvirtStack, use: str) -> Path:
+    (file,) = (stack.daemon.images / "pool").glob(f"thing-1-{use}-*")
+    return file
+
+
+def is_deleted(file: IO[bytes]) -> bool:
+    return os.fstat(file.fileno()).st_nlink == 0
+
+
+def test_a_first_boot_that_fails_says_why_and_how_to_start_over(stack: LibvirtStack) -> None:
     stack.guests["thing-1"] = DummyGuest(errors=("('scripts_user', RuntimeError('1 failed'))",))
-    resource = stack.resource_of(machine())
-    stack.records[ADDRESS] = Recorded(ADDRESS, "machine", {}, "creating", (), resource.place)
-    with pytest.raises(
-        PlatformError, match=r"first boot of thing-1 on host failed: .*scripts_user"
+    with pytest.raises(PlatformError, match=r"of thing-1 on host failed: .*scripts_user") as caught:
+        create_until(stack, machine(), "remove")
+    instance = seed_files(volume_file(stack, "seed"))["meta-data"]
+    with (
+        volume_file(stack, "os").open("rb") as system,
+        volume_file(stack, "data").open("rb") as data,
     ):
-        run(stack.platform().create(resource, {}))
+        subprocess.run(shlex.split((caught.value.hint or "").split("`")[1]), check=True)
+        create_until(stack, machine(), "start")
+        assert (is_deleted(system), is_deleted(data)) == (True, False)
+    assert seed_files(volume_file(stack, "seed"))["meta-data"] != instance
+
+
+def test_starting_over_keeps_a_system_disk_with_data(stack: LibvirtStack) -> None:
+    wanted = machine(data_disk=None)
+    create_until(stack, wanted, "start")
+    stack.records[ADDRESS] = replace(
+        stack.records[ADDRESS], values=stack.resource_of(wanted).values
+    )
+    domain_of(stack).undefine()
+    with volume_file(stack, "os").open("rb") as system:
+        create_until(stack, wanted, "start")
+        assert not is_deleted(system)
+
+
+def test_apparmor_allows_the_disks_and_every_image_below_them(stack: LibvirtStack) -> None:
+    (host,) = stack.platform().deployment.hosts
+    base = volumes.existing(host, "default", "base.img")
+    layer = volumes.clone(host, "default", "layer", base, None)
+    create_until(stack, machine(os_disk=Disk("os", base="layer")), "start")
+    wanted = {str(volume_file(stack, use)): "rwk" for use in ("os", "data")}
+    wanted |= dict.fromkeys((base.path, layer.path, str(volume_file(stack, "seed"))), "rk")
+    xml = domain_of(stack).XMLDesc()
+    # A confined generator may not read these to find their images.
+    volumes.remove(host, "default", "layer")
+    volume_file(stack, "os").write_bytes(b"")
+    assert wanted.items() <= apparmor.allowed(xml).items()
+
+
+def test_domains_of_release_0_4_get_going_and_keep_their_data(stack: LibvirtStack) -> None:
+    create_until(stack, machine(), "start")
+    domain, data_file = domain_of(stack), volume_file(stack, "data")
+    define_as_release_0_4(domain)
+    assert str(data_file) not in apparmor.allowed(domain.XMLDesc())
+    with data_file.open("rb") as data, volume_file(stack, "os").open("rb") as system:
+        assert stack.up(machine()) == "create"
+        assert str(data_file) in apparmor.allowed(domain.XMLDesc(INACTIVE))
+        assert "<video>" in domain.XMLDesc()
+
+        domain.destroy()
+        define_as_release_0_4(domain)
+        domain.create()
+        values = {k: v for k, v in stack.records[ADDRESS].values.items() if k != RESERVED}
+        stack.records[ADDRESS] = replace(stack.records[ADDRESS], values=values)
+        before = stack.platform().power("thing-1"), domain.XMLDesc(INACTIVE)
+        assert stack.up(machine()) == "none"
+        assert (stack.platform().power("thing-1"), domain.XMLDesc(INACTIVE)) == before
+
+        domain.destroy()
+        assert stack.up(machine()) == "update"
+        assert str(data_file) in apparmor.allowed(domain.XMLDesc(INACTIVE))
+        assert "<video>" not in domain.XMLDesc(), "a guest that is set up keeps its devices"
+        assert not is_deleted(data)
+        assert not is_deleted(system)
+
+
+def test_a_stock_network_is_started_and_keeps_the_addresses_reserved(stack: LibvirtStack) -> None:
+    network = stack.connection.networkDefineXML(
+        "<network><name>default</name><ip address='192.168.122.1' prefix='24'><dhcp>"
+        "<range start='192.168.122.2' end='192.168.122.254'/>"
+        "<host name='printer' ip='192.168.122.254'/></dhcp></ip></network>"
+    )
+    original = network.XMLDesc(libvirt.VIR_NETWORK_XML_INACTIVE)
+    of_dnsmasq = stack.daemon.folder / "var/dnsmasq/default.hostsfile"
+    stack.settings = {"network": "default"}
+    try:
+        (address,) = stack.platform().allocate(["thing-1"], {}).values()
+        assert address == "192.168.122.253"
+        assert not network.isActive(), "a plan changes nothing"
+        stack.up(machine(address=address))
+        assert network.autostart()
+        assert address in of_dnsmasq.read_text()
+
+        (host,) = stack.platform().deployment.hosts
+        reservations.release(host, "pgstead-")  # A machine of release 0.4.0 has none.
+        boot = stack.platform().power("thing-1")
+        assert stack.up(machine(address=address)) == "update"
+        assert stack.platform().power("thing-1") == boot
+        assert address in of_dnsmasq.read_text()
+        assert address in network.XMLDesc(libvirt.VIR_NETWORK_XML_INACTIVE)
+
+        run(stack.platform().delete(stack.records[ADDRESS], data=Data.DELETE))
+        assert address not in of_dnsmasq.read_text()
+        assert network.XMLDesc(libvirt.VIR_NETWORK_XML_INACTIVE) == original
+    finally:
+        if network.isActive():
+            network.destroy()
+        network.undefine()
+
+
+def test_an_image_is_converted_for_a_pool_of_block_devices(
+    stack: LibvirtStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The pool only claims to be LVM; test_virtual_hypervisor.py has a real one."""
+    monkeypatch.setattr(volumes, "kind_of", lambda _: "logical")
+    image = talking_qcow2(stack.folder / "image.qcow2")
+    create_until(stack, machine(os_disk=Disk("os", base=str(image)), data_disk=None), "define")
+    (uploaded,) = (stack.daemon.images / "pool").glob("image-*")
+    assert uploaded.read_bytes() == volume_file(stack, "os").read_bytes() == talking_disk()
 
 
 @pytest.mark.exhaustive

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree as ET
 
 import libvirt
 import pytest
@@ -15,7 +16,7 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Action
 from pgstead.engine.resource import Data, Present, Recorded, Resource, Steps
 from pgstead.machine import Machine
-from pgstead.platforms.libvirt import LibvirtPlatform, volumes
+from pgstead.platforms.libvirt import LibvirtPlatform, domains, volumes
 from pgstead.platforms.libvirt import steps as removing
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
 from support.dummy_guest import DummyGuest, seed_files
@@ -127,6 +128,22 @@ class LibvirtStack:
             return set()
         pools["default"].refresh()
         return {each.name() for each in pools["default"].listAllVolumes()}
+
+
+def define_as_release_0_4(domain: Any) -> None:
+    """Give a domain the definition that 0.4.0 wrote: disks by pool and volume, and no video."""
+    connection, tree = domain.connect(), domains.config(domain)
+    for disk in tree.findall("devices/disk[source]"):
+        (source,) = disk.findall("source")
+        volume = connection.storageVolLookupByPath(source.get("file"))
+        source.attrib = {"pool": volume.storagePoolLookupByVolume().name(), "volume": volume.name()}
+        disk.set("type", "volume")
+        disk[:] = [child for child in disk if child.tag != "backingStore"]
+    (devices,) = tree.findall("devices")
+    devices[:] = [device for device in devices if device.tag != "video"]
+    for device in devices:  # libvirt assigns them again, and uses the video device's slot.
+        device[:] = [child for child in device if child.tag != "address"]
+    connection.defineXML(ET.tostring(tree, "unicode"))
 
 
 def run(steps: Steps) -> list[str]:

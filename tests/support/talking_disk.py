@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+from pathlib import Path
+
 SAYS = "the disk is read"
 
 # 16-bit code, loaded at 0x7c00; the text follows it and ends with a zero.
@@ -20,3 +23,11 @@ def talking_disk(says: str = SAYS) -> bytes:
     """1 MiB, as a BIOS passes over a disk of a single sector."""
     sector = (_PROGRAM + f"{says}\r\n".encode()).ljust(510, b"\0") + b"\x55\xaa"
     return sector.ljust(1024 * 1024, b"\0")
+
+
+def talking_qcow2(file: Path, says: str = SAYS) -> Path:
+    """Write the disk as a qcow2 image."""
+    raw = file.with_suffix(".raw")
+    raw.write_bytes(talking_disk(says))
+    subprocess.run(["qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, file], check=True)
+    return file

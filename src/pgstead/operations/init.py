@@ -112,14 +112,23 @@ name: NAME
 platform:
   kind: libvirt
   uri: qemu:///system
-  # with several hosts, the members are spread over them; they replace uri
-  #hosts: {a: {uri: "qemu+ssh://root@a.example.org/system"}}
-  # a volume of the pool, or a file here; `pgstead image build` writes this one
+  # a volume of a pool, or a file here; `pgstead image build` writes this one
   image: ./pgstead.qcow2
-  pool: default
+  # pgstead creates this pool; to use one that exists, name it and remove `pools`
+  pool: pgstead-NAME
+  pools: {pgstead-NAME: {path: /var/lib/libvirt/images/pgstead-NAME}}
+  # libvirt's NAT network, which only this host reaches; pgstead reserves free addresses in it
   network: default
-  # free addresses of that network, outside its DHCP range; `virsh net-dumpxml default` shows both
-  addresses: 192.168.122.10-192.168.122.40
+  # several hosts replace uri; each needs a libvirt network that bridges to their common LAN,
+  # and allowed_networks below must name that LAN
+  #hosts:
+    #a: {uri: "qemu+ssh://root@a.example.org/system", network: lan}
+    #b: {uri: "qemu+ssh://root@b.example.org/system", network: lan}
+    #c: {uri: "qemu+ssh://root@c.example.org/system", network: lan}
+  #addresses: 10.0.0.50-10.0.0.80
+  #prefix_length: 24
+  #gateway: 10.0.0.1
+  #dns_servers: [10.0.0.1]
   admin: {user: admin}
 
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
@@ -214,7 +223,7 @@ def stack_text(kind: Kind, name: str) -> str:
     text = _TEXTS[kind].replace("CLUSTER\n", cluster, 1) + timings
     if not is_linux():
         text = text.replace("uri: qemu:///system", "uri: qemu+ssh://root@kvm.example.org/system")
-    return text.replace("name: NAME", f"name: {name}")
+    return text.replace("name: NAME", f"name: {name}").replace("pgstead-NAME", f"pgstead-{name}")
 
 
 def name_for(folder: str) -> str:

@@ -32,7 +32,7 @@ from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
 from pgstead.operations.session import Session, archives
 from pgstead.operations.sites import differences, discovery, source
-from pgstead.platforms.base import CountsRequests, HasStackFolder
+from pgstead.platforms.base import ChecksNewMachines, CountsRequests, HasStackFolder
 from pgstead.platforms.guests import roles
 from pgstead.spec.nearest import suggestion
 
@@ -79,6 +79,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     logins = {module.etcd.username for module in modules if isinstance(module, PatroniServer)}
     _check_together(made, logins=logins)
     _check_certificates(session, made)
+    _check_new_machines(session, made)
     plan_checks.check_locales(made)
     plan_checks.check_slots(made)
     _check_rollback(session, made)
@@ -113,6 +114,19 @@ def _check_replication(session: Session) -> None:
         addresses = [session.machine(name).address for name in scope.members]
         if len(addresses) > 1 and (words := session.facts.replication_warning(addresses)):
             session.warn(words)
+
+
+def _check_new_machines(session: Session, plan: Plan) -> None:
+    """Machines whose host is down count too, since a later run would create them."""
+    created = [
+        change.resource
+        for change in plan.changes
+        if change.kind == MACHINE
+        and change.resource
+        and (change.action is Action.CREATE or change.recorded is None)
+    ]
+    if created and isinstance(session.platform, ChecksNewMachines):
+        session.platform.check_new(created)
 
 
 def _check_certificates(session: Session, plan: Plan) -> None:

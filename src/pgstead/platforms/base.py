@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -123,6 +123,14 @@ class Measures(Protocol):
 
         Settings change before machines do: of one that is to be resized, the smaller size counts.
         """
+
+
+@runtime_checkable
+class ChecksNewMachines(Protocol):
+    """A platform that can tell in advance that new machines would not work."""
+
+    def check_new(self, created: Sequence[Resource]) -> None:
+        """Raise `SpecError` if the machines that a plan creates cannot work; changes nothing."""
 
 
 @runtime_checkable

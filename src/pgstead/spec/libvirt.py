@@ -137,7 +137,7 @@ class LibvirtPlatform(Model):
         None,
         description=(
             "Range of addresses for machines, e.g. 192.168.1.50-192.168.1.80. By default"
-            " free addresses of the network, outside its DHCP range."
+            " free addresses of the network. Those in its DHCP range are reserved there."
         ),
     )
     prefix_length: int | None = Field(

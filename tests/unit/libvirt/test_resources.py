@@ -56,14 +56,16 @@ def domain(**values: Any) -> domain_xml.Domain:
         "vcpus": 2,
         "virt_type": "qemu",
         "disks": [
-            domain_xml.DomainDisk("default", "a-os", "qcow2", "vda", "os", boot=True),
-            domain_xml.DomainDisk("default", "a-data", "qcow2", "vdb", "pgstead-data"),
+            domain_xml.DomainDisk("default", "a-os", "qcow2", "vda", "os", True, "/p/a-os"),
+            domain_xml.DomainDisk(
+                "default", "a-data", "qcow2", "vdb", "pgstead-data", kind="volume"
+            ),
         ],
         "wires": [
             domain_xml.Wire("52:54:00:00:00:01", network="default"),
             domain_xml.Wire("52:54:00:00:00:02", macvtap="ens3"),
         ],
-        "seed": domain_xml.DomainDisk("default", "a-seed.iso", "raw", "sda", ""),
+        "seed": domain_xml.DomainDisk("default", "a-seed.iso", "raw", "sda", "", path="/p/a&b.iso"),
         "metadata": {"stack": "<shop>"},
         **values,
     }
@@ -94,7 +96,11 @@ def test_a_domain_is_read_back() -> None:
     assert domain_xml.wired(domain_xml.wires(tree)) == (
         "52:54:00:00:00:01@network:default 52:54:00:00:00:02@macvtap:ens3"
     )
-    assert domain_xml.sources(tree)["sda"] == "default/a-seed.iso"
+    assert domain_xml.sources(tree) == {
+        "vda": "/p/a-os",
+        "vdb": "default/a-data",
+        "sda": "/p/a&b.iso",
+    }
     changed = domain_xml.parsed(domain_xml.resized(Qemu().xml(domain()), vcpus=4, memory=1024))
     assert (changed.findtext("vcpu"), changed.findtext("memory")) == ("4", "1024")
 
@@ -199,7 +205,7 @@ def test_a_seed_is_an_iso_that_holds_the_texts(tmp_path: Path) -> None:
     assert (tmp_path / "seed.iso").read_bytes()[32768 + 40 :].startswith(b"cidata")
 
 
-def test_a_network_leaves_out_the_hosts_and_dhcps_addresses() -> None:
+def test_a_network_gives_the_addresses_of_its_dhcp_range_last() -> None:
     tree = domain_xml.parsed(
         "<network><name>n</name><forward mode='nat'/>"
         "<ip address='10.0.0.1' netmask='255.255.255.248'>"
@@ -207,7 +213,9 @@ def test_a_network_leaves_out_the_hosts_and_dhcps_addresses() -> None:
     )
     ip = tree.find("ip")
     assert ip is not None
-    assert list(networks._subnet(tree, ip).free({"10.0.0.3"})) == ["10.0.0.2"]
+    assert list(networks._subnet(tree, ip).free({"10.0.0.3", "10.0.0.5"})) == [
+        f"10.0.0.{last}" for last in (2, 6, 4)
+    ]
     text = networks.network_xml("things", UUID, "10.20.0.0/24", "isolated")
     assert "10.20.0.1" in text
     assert "forward" not in text

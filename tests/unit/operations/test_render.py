@@ -142,8 +142,7 @@ def test_volumes_and_networks_of_others_are_told_in_words(folder: Path) -> None:
     )
     tree = ET.fromstring((machine / "domain.xml").read_text())
     sources = [dict(one.attrib) for one in tree.iterfind("devices/disk/source")]
-    assert sources[0] == {"pool": "(the pool of /pool/os)", "volume": "(the name of /pool/os)"}
-    assert sources[1]["volume"] == "(the name of /pool/data)"
+    assert sources[:2] == [{"file": f"(the path of /pool/{name})"} for name in ("os", "data")]
     network = tree.find("devices/interface/source")
     assert network is not None
     assert network.get("network") == "(the name of the network 6b2f4c2e)"

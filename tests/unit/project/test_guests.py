@@ -21,9 +21,10 @@ from pgstead.modules.registry import KINDS
 from pgstead.platforms.cloud_init.first_boot import Access, whole_user_data
 from pgstead.platforms.cloud_init.places import conventional
 from pgstead.platforms.cloud_init.script import first_boot_script
-from pgstead.platforms.libvirt.domain_xml import Domain, DomainDisk, Wire
+from pgstead.platforms.libvirt.domain_xml import BackingImage, Domain, DomainDisk, Wire
 from pgstead.platforms.libvirt.drivers.qemu import Qemu
 from pgstead.spec import load
+from support import apparmor
 from support.materials import FakeMaterials
 
 ACCESS = Access(("ssh-ed25519 BBBB pgstead",), ("PRIVATE\nKEY\n", "ssh-ed25519 CCCC"), ("agent",))
@@ -118,9 +119,12 @@ def test_cloud_inits_schema_refuses_what_is_wrong() -> None:
 
 def _domain(machine: Machine) -> Domain:
     guest = machine.guest
-    disks = [DomainDisk("default", "os", "qcow2", "vda", "os", boot=True)]
+    bases = [BackingImage("/pool/image", "qcow2"), BackingImage("/dev/vg/base", "raw", "block")]
+    disks = [DomainDisk("default", "os", "qcow2", "vda", "os", True, "/pool/os", backing=bases)]
     if guest.data_disk is not None:
-        disks.append(DomainDisk("default", "data", "qcow2", "vdb", "pgstead-data"))
+        disks.append(
+            DomainDisk("vg", "data", "raw", "vdb", "data", path="/dev/vg/data", kind="block")
+        )
     wires = [
         Wire(nic.mac or "52:54:00:00:00:01", nic.network_name or nic.network_id, nic.macvtap)
         for nic in guest.nics
@@ -134,7 +138,7 @@ def _domain(machine: Machine) -> Domain:
         virt_type="kvm",
         disks=disks,
         wires=wires,
-        seed=DomainDisk("default", guest.seed_name or "seed.iso", "raw", "sda", ""),
+        seed=DomainDisk("default", "seed.iso", "raw", "sda", "", path="/pool/seed.iso"),
         cpu="host-passthrough",
         watchdog=guest.watchdog if guest.watchdog != "softdog" else None,
         metadata={"machine": machine.name},
@@ -149,3 +153,17 @@ def test_domains_are_valid_by_libvirts_schema(guests: dict[str, Machine], tmp_pa
         words = ["virt-xml-validate", str(file), "domain"]
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"{name}: {done.stdout}{done.stderr}"
+
+
+@pytest.mark.skipif(not apparmor.HELPER.exists(), reason="libvirt-daemon is missing")
+def test_apparmor_allows_the_disks_of_each_kind_of_domain(guests: dict[str, Machine]) -> None:
+    """The files do not exist, so the profile's generator can only go by the domain."""
+    kinds = {
+        (len(domain.disks), domain.watchdog, *(bool(wire.macvtap) for wire in domain.wires)): domain
+        for domain in map(_domain, guests.values())
+    }
+    assert len(kinds) >= 4
+    for domain in kinds.values():
+        wanted = dict.fromkeys(("/pool/image", "/dev/vg/base", "/pool/seed.iso"), "rk")
+        wanted |= {disk.path: "rwk" for disk in domain.disks}
+        assert wanted.items() <= apparmor.allowed(Qemu().xml(domain)).items()

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 
 import libvirt
 
 from pgstead.errors import PlatformError
-from pgstead.platforms.libvirt import domains, networks
+from pgstead.platforms.libvirt import domains, networks, reservations
 from pgstead.platforms.libvirt.connection import Host, HostDown
 from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.spec.virtual import span
@@ -25,6 +26,9 @@ def allocate(
     if not wanted:
         return {}
     used = set(taken.values()) | set(used_by_others(deployment, frozenset()))
+    for host in deployment.hosts:
+        with suppress(HostDown):
+            used |= reservations.addresses(host)
     if deployment.settings.gateway:
         used.add(deployment.settings.gateway)
     free = _candidates(deployment, used)
@@ -65,14 +69,7 @@ def _of_host(deployment: Deployment, host: Host, used: set[str]) -> Iterator[str
             hint="give platform.addresses a range, e.g. 192.168.1.50-192.168.1.80, and"
             " platform.prefix_length",
         ).about("platform.addresses")
-    free = list(subnet.free(used))
-    if not free:
-        raise PlatformError(
-            f"the network {name} on {host.name} hands out all of its addresses by DHCP",
-            hint="set platform.addresses to a range outside of DHCP's, or make DHCP's smaller:"
-            f" `virsh net-edit {name}`",
-        ).about("platform.addresses")
-    return iter(free)
+    return subnet.free(used)
 
 
 def used_by_others(deployment: Deployment, machines: frozenset[str]) -> dict[str, str]:

@@ -6,9 +6,12 @@ To show them, hosts are asked as little as possible: what only they know is desc
 from __future__ import annotations
 
 import hashlib
+import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
+
+import yaml
 
 from pgstead.engine.resource import Resource
 from pgstead.errors import Unreachable
@@ -22,6 +25,7 @@ from pgstead.platforms.libvirt.domain_xml import (
     DATA_DEVICE,
     OS_DEVICE,
     SEED_DEVICE,
+    BackingImage,
     Domain,
     DomainDisk,
     Wire,
@@ -76,6 +80,17 @@ def mark(boot: FirstBoot) -> str:
     return hashlib.sha256("\0".join(boot.files.values()).encode()).hexdigest()
 
 
+def seed_files(boot: FirstBoot) -> dict[str, str]:
+    """The texts for a new domain, with an instance id that no earlier one had.
+
+    The domain may get a system disk whose first boot has failed, and cloud-init repeats a failed
+    module only for a new id.
+    """
+    meta_data = yaml.safe_load(boot.meta_data)
+    meta_data["instance-id"] += f"-{uuid.uuid4().hex[:8]}"
+    return {**boot.files, "meta-data": yaml.safe_dump(meta_data)}
+
+
 def domain(
     deployment: Deployment,
     resource: Resource,
@@ -125,7 +140,7 @@ DNS = "(the same, where the network answers questions for names)"
 
 _VIRT_TYPE = 'type: kvm where the host offers it, else "qemu"'
 _CPU = 'CPU: as here with KVM, else "maximum"'
-_FORMAT = 'disks: type="raw" where the pool on the host does not keep volumes as files'
+_FORMAT = "disks: raw block devices where the pool on the host does not keep volumes as files"
 
 
 def shown(deployment: Deployment, resource: Resource, *, secrets: bool) -> dict[str, str]:
@@ -198,7 +213,10 @@ def _disk(disk: Disk, own: list[str] | None, device: str, serial: str) -> Domain
     """A volume of the stack's own, by pool and name, or an existing one."""
     if own is not None:
         pool, volume = own
-        return DomainDisk(pool, volume, "qcow2", device, serial, path=_path(pool, volume))
+        bases = [BackingImage(f"(the path of {disk.base})", "qcow2")] if disk.base else []
+        return DomainDisk(
+            pool, volume, "qcow2", device, serial, path=_path(pool, volume), backing=bases
+        )
     given = disk.volume_id or ""
     where, name = f"(the pool of {given})", f"(the name of {given})"
     return DomainDisk(where, name, "(its format)", device, serial, path=f"(the path of {given})")

@@ -12,7 +12,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.records import record_of
-from pgstead.platforms.libvirt import domains, metadata, networks, pools, volumes
+from pgstead.platforms.libvirt import domains, metadata, networks, pools, reservations, volumes
 from pgstead.platforms.libvirt.connection import Host, Hosts, require_x86, why_no_kvm
 from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.names import Naming
@@ -110,7 +110,8 @@ class Deployment:
             networks.make(host, name, uuid, network.subnet, network.mode)
 
     def clear(self, host: Host) -> None:
-        """Remove the stack's own images, networks and empty pools."""
+        """Remove the stack's own images, reservations, networks and empty pools."""
+        reservations.release(host, self.naming.reservation_prefix())
         volumes.remove_ending(host, self.naming.image_suffix)
         for name in self.settings.networks:
             networks.remove(host, self.naming.uuid("network", name))
@@ -131,7 +132,7 @@ class Deployment:
 
     def _subnet(self, nic: Nic, host: Host) -> Subnet | None:
         """The addresses of a network; for the stack's own, the host need not be asked."""
-        given = nic.network_id or nic.network_name or host.network or "default"
+        given = networks.name_of(host, nic)
         own = self.settings.networks.get(given)
         if own is not None:
             return networks.own_subnet(own.subnet, own.mode)

@@ -9,7 +9,7 @@ from typing import Any
 
 from pgstead import programs
 from pgstead.agent.common.units import format_size
-from pgstead.errors import PgsteadError
+from pgstead.errors import PgsteadError, SpecError
 from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.libvirt import networks, volumes
 from pgstead.platforms.libvirt.connection import Host, Hosts, require_x86, why_no_kvm
@@ -42,7 +42,20 @@ def doctor(settings: Settings) -> list[Finding]:
         found += [program_finding(*each) for each in programs.OF_A_HOST.items()]
     for host in hosts:
         found += _host(host, settings)
-    return found
+    return [*found, *_across_hosts(hosts, settings)]
+
+
+def _across_hosts(hosts: Hosts, settings: Settings) -> Iterator[Finding]:
+    """A finding if machines on different hosts could not reach each other."""
+    if len({host.uri for host in hosts}) == 1:
+        return
+    used = [(host, host.network or "default") for host in hosts if host.macvtap is None]
+    try:
+        networks.check_across_hosts(used, settings.networks)
+    except SpecError as error:
+        yield Finding("network between the hosts", False, error.message, hint=error.hint)
+    except PgsteadError:
+        return  # A network is missing, which the findings of its host say.
 
 
 def _host(host: Host, settings: Settings) -> Iterator[Finding]:
@@ -59,10 +72,11 @@ def _host(host: Host, settings: Settings) -> Iterator[Finding]:
             require_x86(host)
         except PgsteadError as error:
             yield Finding(f"architecture of {host.name}", False, error.message, hint=error.hint)
-    yield from _pool(host, settings)
+    # Without a stack file no pool is needed yet: the file that `init` writes creates its own.
+    if settings.model_fields_set or volumes.has_pool(host, host.pool):
+        yield from _pool(host, settings)
     if host.macvtap is None and (host.network or "default") not in settings.networks:
-        name = host.network or "default"
-        yield _tried(f"network {name} of {host.name}", lambda: _network(host, name))
+        yield _network(host, host.network or "default")
     if host.image is not None and not Path(host.image).is_file():
         image = host.image
         yield _tried(f"image of {host.name}", lambda: volumes.existing(host, host.pool, image).path)
@@ -81,10 +95,21 @@ def _tried(name: str, look: Callable[[], str]) -> Finding:
         return Finding(name, False, error.message, hint=error.hint)
 
 
-def _network(host: Host, name: str) -> str:
-    found = networks.find(host, name)
-    with explained(f"network {name}", host.name):
-        return str(found.bridgeName())
+def _network(host: Host, name: str) -> Finding:
+    title = f"network {name} of {host.name}"
+    try:
+        network = networks.find(host, name)
+        with explained(f"network {name}", host.name):
+            bridge = parsed(network.XMLDesc()).find("bridge")
+            state = "found" if network.isActive() else "is started by `pgstead up`"
+        reason = "" if host.is_local else networks.why_closed(host, name, {})
+    except PgsteadError as error:
+        return Finding(title, False, error.message, hint=error.hint)
+    if reason:
+        problem = f"{reason}, so this computer needs a tunnel to reach the machines"
+        hint = f"run pgstead on {host.name}, or {networks.SHARED_NETWORK}"
+        return Finding(title, True, problem, hint=hint, advice=True)
+    return Finding(title, True, state, path="" if bridge is None else bridge.get("name", ""))
 
 
 def _pool(host: Host, settings: Settings) -> Iterator[Finding]:

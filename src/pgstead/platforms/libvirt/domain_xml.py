@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Literal
 from xml.etree import ElementTree as ET
 
 SEED_DEVICE = "sda"
 OS_DEVICE = "vda"
 DATA_DEVICE = "vdb"
+
+DiskKind = Literal["file", "block", "volume"]
+"""How a domain names a disk. libvirt's AppArmor profile allows only disks that have a path, so
+`volume` is only for network storage (`add_file_path` in libvirt's virt-aa-helper.c)."""
+
+_PATH_ATTRIBUTES = {"file": "file", "block": "dev"}
+
+
+@dataclass(frozen=True, slots=True)
+class BackingImage:
+    """An image that a disk is based on."""
+
+    path: str
+    format: str
+    kind: DiskKind = "file"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +43,26 @@ class DomainDisk:
     boot: bool = False
     path: str = ""
     mount: str | None = None
+    kind: DiskKind = "file"
+    backing: Sequence[BackingImage] = ()
+    """The nearest image comes first. The domain lists them because in most folders AppArmor does
+    not let the profile's generator read a disk to find them."""
+
+    def source_elements(self) -> list[ET.Element]:
+        """The children of `<disk>` that say where its content is."""
+        if self.kind == "volume":
+            return [ET.Element("source", pool=self.pool, volume=self.volume)]
+        disk = parent = ET.Element("disk")
+        ET.SubElement(disk, "source", {_PATH_ATTRIBUTES[self.kind]: self.path})
+        for image in self.backing:
+            parent = ET.SubElement(parent, "backingStore", type=image.kind)
+            ET.SubElement(parent, "format", type=image.format)
+            ET.SubElement(parent, "source", {_PATH_ATTRIBUTES[image.kind]: image.path})
+        return list(disk)
+
+    @property
+    def source_xml(self) -> str:
+        return "\n".join(ET.tostring(element, "unicode") for element in self.source_elements())
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +131,31 @@ def sources(tree: ET.Element) -> dict[str, str]:
         pool, volume = _attribute(source, "pool"), _attribute(source, "volume")
         found[_attribute(disk.find("target"), "dev")] = f"{pool}/{volume}" if pool else _any(source)
     return found
+
+
+def upgraded(text: str, disk_of: Callable[[str, str], DomainDisk | None]) -> str | None:
+    """The XML of a domain of pgstead 0.4.0 or older, with what it needs to start on any host.
+
+    `disk_of` looks up a pool's volume. A guest that is set up keeps its devices. The result is None
+    if nothing has to change.
+    """
+    tree = parsed(text)
+    before = ET.tostring(tree, "unicode")
+    for element in tree.findall("devices/disk[@type='volume']"):
+        source = element.find("source")
+        if source is None or len(source) or source.attrib.keys() != {"pool", "volume"}:
+            continue  # An administrator wrote it, and its other settings would be lost.
+        disk = disk_of(source.attrib["pool"], source.attrib["volume"])
+        if disk is not None and disk.kind != "volume":
+            element.set("type", disk.kind)
+            kept = [child for child in element if child.tag not in ("source", "backingStore")]
+            is_raw = _attribute(element.find("driver"), "type") == "raw"
+            element[:] = [*kept, *disk.source_elements()[: 1 if is_raw else None]]
+    devices = tree.find("devices")
+    if devices is not None and devices.find("video") is None and sources(tree).get(SEED_DEVICE):
+        ET.SubElement(ET.SubElement(devices, "video"), "model", type="vga")
+    after = ET.tostring(tree, "unicode")
+    return None if after == before else after
 
 
 def tray_is_open(tree: ET.Element) -> bool:

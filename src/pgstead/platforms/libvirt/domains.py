@@ -8,9 +8,9 @@ from xml.etree.ElementTree import Element
 import libvirt
 
 from pgstead.errors import PlatformError
-from pgstead.platforms.libvirt import metadata
+from pgstead.platforms.libvirt import metadata, networks, volumes
 from pgstead.platforms.libvirt.connection import Host
-from pgstead.platforms.libvirt.domain_xml import parsed, wires
+from pgstead.platforms.libvirt.domain_xml import DomainDisk, parsed, upgraded, wires
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.waiting import wait
 
@@ -92,9 +92,24 @@ def start(host: Host, domain: Any) -> None:
     """Start a domain, or resume it if it is paused."""
     with explained(f"start of {domain.name()}", host.name):
         if not is_on(domain):
+            prepare_start(host, domain)
             domain.create()
         elif domain.state()[0] == libvirt.VIR_DOMAIN_PAUSED:
             domain.resume()
+
+
+def prepare_start(host: Host, domain: Any) -> None:
+    """Start the networks of a domain that is off, and upgrade an earlier release's definition."""
+
+    def disk_of(pool: str, name: str) -> DomainDisk | None:
+        volume = volumes.find(host, pool, name)
+        return None if volume is None else volumes.as_disk(host, volume)
+
+    with explained(f"start of {domain.name()}", host.name):
+        text = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE | libvirt.VIR_DOMAIN_XML_SECURE)
+        networks.start(host, wires(parsed(text)), autostart=bool(domain.autostart()))
+        if xml := upgraded(text, disk_of):
+            host.connection.defineXMLFlags(xml, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
 
 
 def suspend(host: Host, domain: Any) -> None:

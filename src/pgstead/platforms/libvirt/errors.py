@@ -10,12 +10,14 @@ import libvirt
 from pgstead.errors import PlatformError
 
 APPARMOR = (
-    "AppArmor keeps the emulator from that file: put volumes into a storage pool (libvirt then"
-    " allows them), or add their folder to /etc/apparmor.d/local/abstractions/libvirt-qemu"
+    "AppArmor refuses a file of this machine, and `journalctl -g apparmor` on the host names it:"
+    " keep each disk, and every image that it is based on, in a storage pool outside system folders"
+    " such as /etc, /boot and /usr"
 )
 PERMISSION = (
-    "the emulator runs as a user of its own (libvirt-qemu): every folder above the volume must"
-    " have the permission x for it; check with `namei -l` on the host"
+    "the emulator's user (libvirt-qemu) needs the permission x for every folder above the volume:"
+    " check with `namei -l` on the host. If `journalctl -g apparmor` there names the file, put it"
+    " and every image that is based on it into a storage pool"
 )
 RUNS = "see that libvirtd runs there and that `virsh -c URI uri` answers"
 TOO_LARGE = "the host has too little memory: give the machine less, or use another host"
@@ -55,6 +57,10 @@ _WORDS = (
     (("apparmor",), APPARMOR),
     (("permission denied", "socket"), DENIED),
     (("permission denied",), PERMISSION),
+    (
+        ("pools for backing 'volume' disks",),
+        "name a pool of files or of LVM volumes in platform.pool",
+    ),
     (("failed to connect to",), RUNS),
     (("cannot recv data",), RUNS),
     (("no space left",), "free space in the storage pool: `virsh pool-info`, `virsh vol-list`"),

@@ -39,6 +39,10 @@ class Naming:
         """The end of the names of base images uploaded for this stack."""
         return f"-image-{self._mark}"
 
+    def reservation_prefix(self, owner: str = "") -> str:
+        """The start of the names of all DHCP reservations, or an owner's, e.g. a domain id's."""
+        return f"pgstead-{self._mark}-{owner[:8]}"
+
     @property
     def _mark(self) -> str:
         return hashlib.sha256(self.stack_id.encode()).hexdigest()[:8]

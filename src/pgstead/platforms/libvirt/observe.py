@@ -11,7 +11,7 @@ from pgstead.errors import PgsteadError, PlatformError
 from pgstead.platforms.base import Digest, Found
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.observe import GuestLook, Values
-from pgstead.platforms.libvirt import data, domains, metadata, resources, volumes
+from pgstead.platforms.libvirt import data, domains, metadata, reservations, resources, volumes
 from pgstead.platforms.libvirt.connection import Host, HostDown
 from pgstead.platforms.libvirt.data import DATA
 from pgstead.platforms.libvirt.deployment import Deployment
@@ -72,6 +72,9 @@ class _Look(GuestLook):
             attributes.ADMIN: self._noted(attributes.ADMIN),
             attributes.INTERFACES: self._interfaces(),
         }
+        if resources.RESERVED in self.wanted:
+            unreserved = reservations.missing(self.host, self.domain, self.machine)
+            found[resources.RESERVED] = not any(unreserved)
         if attributes.SOFTWARE in self.wanted or attributes.SOFTWARE in self.about:
             found[attributes.SOFTWARE] = self._noted(attributes.SOFTWARE)
         return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +23,7 @@ from pgstead.platforms.guests.records import data_is_given
 from pgstead.platforms.guests.running_machine import restart, wait_answers
 from pgstead.platforms.guests.ssh import forget
 from pgstead.platforms.guests.steps import SHUTDOWN_SECONDS
-from pgstead.platforms.libvirt import addresses, definition, domains, metadata, resources
+from pgstead.platforms.libvirt import addresses, definition, domains, metadata, networks, resources
 from pgstead.platforms.libvirt import data as data_volumes
 from pgstead.platforms.libvirt.connection import Host, Hosts
 from pgstead.platforms.libvirt.deployment import Deployment, ReachOf
@@ -100,6 +100,20 @@ class LibvirtPlatform:
             resources.resource(one, self.deployment, placed[one.name], digest, recorded)
             for one in known
         )
+
+    def check_new(self, created: Sequence[Resource]) -> None:
+        """Raise `SpecError` if the machines would be on hosts that share no network."""
+        deployment = self.deployment
+        served = {
+            deployment.host(record.place).uri
+            for record in deployment.recorded().values()
+            if record.values and record.place.get("host") in deployment.hosts
+        }
+        new = [(deployment.host(each.place), each.body.guest.nics[0]) for each in created]
+        # A stack that already works across hosts has a tunnel that libvirt does not know of.
+        if len(served) <= 1 < len(served | {host.uri for host, _ in new}):
+            used = [(host, networks.name_of(host, nic)) for host, nic in new if not nic.macvtap]
+            networks.check_across_hosts(used, deployment.settings.networks)
 
     def image_release(self, machine: Machine) -> str:
         """That of an image that `pgstead image build` made, by the list of its contents."""

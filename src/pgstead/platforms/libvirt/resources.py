@@ -21,6 +21,7 @@ from pgstead.platforms.libvirt.names import Naming
 from pgstead.spec.libvirt import LibvirtPlatform
 
 AUTOSTART, VCPUS, MEMORY = "autostart", "vcpus", "memory"
+RESERVED = "reserved"
 
 
 def complete(machine: Machine, settings: LibvirtPlatform, host: Host, naming: Naming) -> Machine:
@@ -82,6 +83,7 @@ def resource(
         VCPUS: Attribute(guest.size.vcpus, OnChange.RESTART, "processors"),
         MEMORY: Attribute(guest.size.memory, OnChange.RESTART, "memory in MiB"),
         AUTOSTART: Attribute(guest.autostart, OnChange.RELOAD, "start with its host"),
+        RESERVED: Attribute(True, OnChange.RELOAD, "addresses reserved in the network's DHCP"),
     }
     found = attributes.outside(
         whole, digest, recorded, image=image(whole, recorded), interfaces=interfaces(whole), own=own

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from typing import Any
 
@@ -120,10 +121,13 @@ class RunningDomain(RunningMachine):
     def _failed(self, words: str, console: Console) -> PlatformError:
         lines = failing_module_lines(console.lines())[-15:] or console.tail().splitlines()
         listed = "\n".join(f"  {line}" for line in lines)
+        domain = self.domain.name()
+        virsh = shlex.join(["virsh", "-c", self.host.uri, f"destroy {domain}; undefine {domain}"])
         return PlatformError(
             f"the first boot of {self.name} failed: {words}\n{listed}",
-            hint="in the machine, /var/log/cloud-init-output.log has details; remove the machine"
-            " (`virsh destroy` and `virsh undefine`) and run the command again to start over",
+            hint="in the machine, /var/log/cloud-init-output.log has details; to start over, run"
+            f" `{virsh}` and then `pgstead up`, which keeps the data disk, but may replace the"
+            " system disk",
         )
 
     def _tray_is_open(self) -> bool:

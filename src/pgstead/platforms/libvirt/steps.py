@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -30,7 +31,15 @@ from pgstead.platforms.guests.steps import (
     sized_disk,
 )
 from pgstead.platforms.libvirt import data as volumes_of_data
-from pgstead.platforms.libvirt import definition, domains, metadata, networks, resources, volumes
+from pgstead.platforms.libvirt import (
+    definition,
+    domains,
+    metadata,
+    networks,
+    reservations,
+    resources,
+    volumes,
+)
 from pgstead.platforms.libvirt.console import Console
 from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.platforms.libvirt.domain_xml import (
@@ -63,6 +72,10 @@ class _MachineSteps:
         guest.wait_reached(self.deployment.settings.boot_deadline)
         settle(guest, self.resource)
 
+    def reserve_addresses(self) -> None:
+        domain = self.deployment.domain(self.place)
+        reservations.reserve(self.host, domain, self.machine, self.deployment.naming)
+
     def _guest(self) -> RunningDomain:
         return self.deployment.guest(self.resource)
 
@@ -93,6 +106,7 @@ class Making(_MachineSteps):
         name, on = self.machine.name, f"on {self.place['host']}"
         yield Step(f"make the disks of {name} {on}", self.make_disks)
         yield Step(f"define {name} {on}", self.define)
+        yield Step(f"reserve the addresses of {name}", self.reserve_addresses)
         if not self.machine.guest.running:
             return
         yield Step(f"start {name}", self.start)
@@ -111,20 +125,31 @@ class Making(_MachineSteps):
             networks.wire(self.host, nic)
         if self._is_set_up():
             return
-        self._start_over_if_changed()
+        self._start_over()
         self._system_disk()
         self._data_disk()
 
-    def _start_over_if_changed(self) -> None:
-        """If the first boot's texts changed since it began, start over with a new system disk."""
+    def _start_over(self) -> None:
+        """Discard an unfinished first boot if its texts have changed, or its domain was removed."""
         domain = domains.find(self.host, self.uuid)
-        if domain is None or metadata.of_domain(domain).get("seed") == self._seed_mark():
+        if domain is not None:
+            if metadata.of_domain(domain).get("seed") == self._seed_mark():
+                return
+            if domains.is_on(domain):
+                domains.cut_off(self.host, domain)
+            domains.undefine(self.host, domain)
+        elif volumes.find(self.host, *self.place["volumes"]["seed"]) is None:
             return
-        if domains.is_on(domain):
-            domains.cut_off(self.host, domain)
-        domains.undefine(self.host, domain)
-        if "os" in self.place["volumes"]:
+        reservations.release(self.host, self.deployment.naming.reservation_prefix(self.uuid))
+        if "os" in self.place["volumes"] and not self._has_served_from_system_disk():
             volumes.remove(self.host, *self._own_volume("os"))
+
+    def _has_served_from_system_disk(self) -> bool:
+        """Whether the machine was ready once, and had no other disk for its data."""
+        record = self.deployment.recorded().get(self.resource.address)
+        if record is None or not record.values or not self.resource.holds_data:
+            return False
+        return self.machine.guest.data_disk is None
 
     def _system_disk(self) -> Volume:
         disk = self.machine.guest.os_disk
@@ -146,10 +171,13 @@ class Making(_MachineSteps):
         local = Path(base)
         if self.host.is_local or not local.is_file():
             try:
-                return volumes.existing(self.host, pool, base)
+                volume = volumes.existing(self.host, pool, base)
             except PlatformError:
                 if not local.is_file():
                     raise
+            else:
+                volumes.check_image(self.host, volume)
+                return volume
         with self.host.making:
             suffix = self.deployment.naming.image_suffix
             return self.driver.upload_image(self.host, pool, local, suffix)
@@ -179,7 +207,7 @@ class Making(_MachineSteps):
             return
         boot = self._first_boot()
         pool, name = self.place["volumes"]["seed"]
-        seed = self.driver.upload_seed(self.host, pool, name, boot.files)
+        seed = self.driver.upload_seed(self.host, pool, name, definition.seed_files(boot))
         xml = self.driver.xml(self._domain(seed))
         with explained(f"definition of {self.domain_name}", self.host.name):
             made = self.host.connection.defineXMLFlags(xml, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
@@ -192,7 +220,7 @@ class Making(_MachineSteps):
             self.resource,
             disks=self._disks(),
             wires=[networks.wire(host, nic) for nic in self.machine.guest.nics],
-            seed=DomainDisk(seed.pool, seed.name, seed.format, SEED_DEVICE, "", path=seed.path),
+            seed=volumes.as_disk(host, seed, SEED_DEVICE),
             virt_type=self.deployment.virt_type(host),
             mark=self._seed_mark(),
         )
@@ -200,10 +228,11 @@ class Making(_MachineSteps):
     def _disks(self) -> list[DomainDisk]:
         """The machine's disks, the system's first."""
         found, disk = self._system_disk(), self.machine.guest.data_disk
-        disks = [_disk(found, OS_DEVICE, OS_SERIAL, boot=True)]
+        disks = [replace(volumes.as_disk(self.host, found, OS_DEVICE, OS_SERIAL), boot=True)]
         extra = self._data_disk()
         if disk is not None and extra is not None:
-            disks.append(_disk(extra, DATA_DEVICE, DATA_SERIAL, mount=disk.mount))
+            data_disk = volumes.as_disk(self.host, extra, DATA_DEVICE, DATA_SERIAL)
+            disks.append(replace(data_disk, mount=disk.mount))
         return disks
 
     def _first_boot(self) -> FirstBoot:
@@ -223,6 +252,7 @@ class Making(_MachineSteps):
         if domains.is_on(domain):
             domains.start(self.host, domain)
             return
+        domains.prepare_start(self.host, domain)
         self._console = self.driver.start(self.host, domain)
 
     def wait_first_boot(self) -> None:
@@ -250,14 +280,6 @@ class Making(_MachineSteps):
         return domain is not None and not self.driver.has_seed(domains.config(domain))
 
 
-def _disk(
-    volume: Volume, device: str, serial: str, *, boot: bool = False, mount: str | None = None
-) -> DomainDisk:
-    return DomainDisk(
-        volume.pool, volume.name, volume.format, device, serial, boot, volume.path, mount
-    )
-
-
 class Changing(_MachineSteps):
     """Changes one machine."""
 
@@ -270,6 +292,8 @@ class Changing(_MachineSteps):
         name = self.machine.name
         if resources.AUTOSTART in changed:
             yield Step(f"set whether {name} starts with its host", self._autostart)
+        if resources.RESERVED in changed:
+            yield Step(f"reserve the addresses of {name}", self.reserve_addresses)
         for key, use in attributes.DISKS.items():
             if key in changed:
                 yield Step(f"grow the {use} disk of {name}", partial(self._grow, key))
@@ -357,6 +381,7 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
         domain = domains.find(host, uuid)
         if domain is not None:
             domains.undefine(host, domain)
+        reservations.release(host, deployment.naming.reservation_prefix(uuid))
 
     def delete_volumes() -> None:
         if data is Data.ASIDE:

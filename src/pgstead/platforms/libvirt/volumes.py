@@ -4,25 +4,33 @@ from __future__ import annotations
 
 import hashlib
 import io
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import IO, Any
 from xml.sax.saxutils import escape
 
 import libvirt
 
+from pgstead import programs
 from pgstead.agent.common.units import format_size
-from pgstead.errors import PlatformError, Refused
+from pgstead.errors import MissingSoftware, PlatformError, Refused
 from pgstead.platforms.libvirt import folders
-from pgstead.platforms.libvirt.connection import Host
-from pgstead.platforms.libvirt.domain_xml import parsed
+from pgstead.platforms.libvirt.connection import Host, opened
+from pgstead.platforms.libvirt.domain_xml import BackingImage, DiskKind, DomainDisk, parsed
 from pgstead.platforms.libvirt.errors import explained, there_are
+from pgstead.run import run
 from pgstead.waiting import wait
 
 GIB = 1024**3
 REFRESH_SECONDS = 300.0
 """For volumes of others, which may be copies of images."""
+CONVERT_SECONDS = 3600.0
+
+_QCOW2_MAGIC = b"QFI\xfb"
+_DISK_KINDS: dict[str | None, DiskKind] = {"file": "file", "block": "block"}
 
 _FOLDERS = ("dir", "fs", "netfs", "vstorage")
 """Kinds of pools whose volumes are files, which may be qcow2."""
@@ -42,6 +50,7 @@ class Volume:
     format: str
     capacity: int
     handle: Any
+    kind: DiskKind = "file"
 
 
 def pool(host: Host, name: str) -> Any:
@@ -51,7 +60,8 @@ def pool(host: Host, name: str) -> Any:
         if name not in found:
             raise PlatformError(
                 f"there is no storage pool {name!r} on {host.name}",
-                hint=f"{there_are(list(found))}; `platform.pools` has pgstead make one",
+                hint=f"{there_are(list(found))}; to have pgstead create it, add"
+                f" `pools: {{{name}: {{path: /var/lib/libvirt/images/{name}}}}}` under platform",
             ).about("pool", "cloud_init_volume_pool", value=name)
         if not found[name].isActive():
             found[name].create()
@@ -75,6 +85,11 @@ def _refreshed(there: Any) -> bool:
             return False
         raise
     return True
+
+
+def has_pool(host: Host, name: str) -> bool:
+    with explained(f"storage pool {name}", host.name):
+        return any(each.name() == name for each in host.connection.listAllStoragePools())
 
 
 def find(host: Host, pool_name: str, name: str) -> Volume | None:
@@ -114,7 +129,8 @@ def existing(host: Host, pool_name: str, given: str) -> Volume:
     where, slash, name = given.rpartition("/")
     found = None
     if not slash:
-        found = find(host, pool_name, given) or _elsewhere(host, given)
+        nearest = find(host, pool_name, given) if has_pool(host, pool_name) else None
+        found = nearest or _elsewhere(host, given)
     elif "/" not in where and where:
         found = find(host, where, name)
     if found is None:
@@ -134,13 +150,51 @@ def _elsewhere(host: Host, name: str) -> Volume | None:
 
 
 def _no_volume(host: Host, pool_name: str, given: str) -> PlatformError:
-    there = pool(host, pool_name)
-    folder = parsed(there.XMLDesc()).findtext("target/path")
-    where = f"pool {pool_name} ({folder})" if folder else f"pool {pool_name}"
-    return PlatformError(
-        f"there is no volume {given!r} on {host.name}",
-        hint=f"in {where} {there_are([each.name() for each in there.listAllVolumes()])}",
-    ).about(value=given)
+    hint = "name a volume of a pool, or a file on this computer; `pgstead image build` writes one"
+    if has_pool(host, pool_name):
+        there = pool(host, pool_name)
+        folder = parsed(there.XMLDesc()).findtext("target/path")
+        where = f"pool {pool_name} ({folder})" if folder else f"pool {pool_name}"
+        hint = f"in {where} {there_are(there.listVolumes())}; {hint}"
+    return PlatformError(f"there is no volume {given!r} on {host.name}", hint=hint).about(
+        value=given
+    )
+
+
+def as_disk(host: Host, volume: Volume, device: str = "", serial: str = "") -> DomainDisk:
+    """A volume as a domain's disk, with the images that it is based on."""
+    with explained(f"volume {volume.name}", host.name):
+        backing = () if volume.kind == "volume" else _backing(host, volume)
+    return DomainDisk(
+        volume.pool,
+        volume.name,
+        volume.format,
+        device,
+        serial,
+        path=volume.path,
+        kind=volume.kind,
+        backing=backing,
+    )
+
+
+def _backing(host: Host, volume: Volume) -> tuple[BackingImage, ...]:
+    """The chain of images below a volume, up to the first one that is in no pool."""
+    chain: dict[str, BackingImage] = {}
+    handle, image_format = volume.handle, volume.format
+    # libvirt also reports the origin of an LVM snapshot as a backing store, which QEMU never opens.
+    while image_format != "raw":
+        tree = parsed(handle.XMLDesc())
+        path, element = tree.findtext("backingStore/path", ""), tree.find("backingStore/format")
+        if element is None or not path.startswith("/") or path in chain:
+            break
+        image_format = element.get("type", "raw")
+        try:
+            handle = host.connection.storageVolLookupByPath(path)
+        except libvirt.libvirtError:
+            kind: DiskKind = "block" if path.startswith("/dev/") else "file"
+            return (*chain.values(), BackingImage(path, image_format, kind))
+        chain[path] = BackingImage(path, image_format, _volume("", handle).kind)
+    return tuple(chain.values())
 
 
 def clone(host: Host, pool_name: str, name: str, base: Volume, size: int | None) -> Volume:
@@ -167,6 +221,24 @@ def clone(host: Host, pool_name: str, name: str, base: Volume, size: int | None)
         else:
             handle = there.createXMLFrom(_xml(name, capacity, None), base.handle, 0)
     return _volume(pool_name, handle)
+
+
+def check_image(host: Host, base: Volume) -> None:
+    """Raise `PlatformError` for qcow2 on a block device, which libvirt would take for raw."""
+    if (base.kind, base.format) != ("block", "raw"):
+        return
+    # A thread that waits for a stream can block the other threads of its connection.
+    with explained(f"volume {base.name}", host.name), closing(opened(host)) as connection:
+        start, stream = io.BytesIO(), connection.newStream(0)
+        connection.storageVolLookupByPath(base.path).download(stream, 0, len(_QCOW2_MAGIC), 0)
+        stream.recvAll(lambda _stream, content, target: target.write(content), start)
+        stream.finish()
+    if start.getvalue() == _QCOW2_MAGIC:
+        raise PlatformError(
+            f"the image {base.pool}/{base.name} on {host.name} is a qcow2 file on a block device,"
+            " which libvirt cannot convert",
+            hint="give the path of the qcow2 file on this computer, and pgstead converts it",
+        ).about("image")
 
 
 def make(host: Host, pool_name: str, name: str, size: int) -> Volume:
@@ -196,24 +268,50 @@ def upload(host: Host, pool_name: str, name: str, content: bytes) -> Volume:
 
 
 def upload_image(host: Host, pool_name: str, file: Path, suffix: str) -> Volume:
-    """Upload a base image from this machine, once; its name has its digest and that suffix."""
-    name = image_name(file, suffix)
+    """Upload a base image from this machine, once; its name has its digest and that suffix.
+
+    A pool of block devices gets it in the raw format, since libvirt copies those byte by byte.
+    """
+    there = pool(host, pool_name)
+    has_files = kind_of(there) in _FOLDERS
+    # Releases up to 0.4.0 uploaded it unconverted, under the name without "-raw".
+    name = image_name(file, suffix if has_files else f"-raw{suffix}")
     found = find(host, pool_name, name)
     if found is not None:
         return found
-    there = pool(host, pool_name)
-    size = file.stat().st_size
-    with explained(f"upload of {file}", host.name):
-        kind = "qcow2" if _is_qcow2(file) else "raw"
-        handle = there.createXML(_xml(name, size, kind), 0)
+    kind = "qcow2" if _is_qcow2(file) else "raw"
+    with (
+        nullcontext(file) if has_files or kind == "raw" else _as_raw(file) as upload_file,
+        explained(f"upload of {file}", host.name),
+    ):
+        size = upload_file.stat().st_size
+        handle = there.createXML(_xml(name, size, kind if has_files else None), 0)
         try:
-            with file.open("rb") as content:
+            with upload_file.open("rb") as content:
                 _send(host, handle, content, size)
         except BaseException:
             handle.delete(0)
             raise
         refresh(there)
         return _volume(pool_name, there.storageVolLookupByName(name))
+
+
+@contextmanager
+def _as_raw(image: Path) -> Iterator[Path]:
+    """A temporary raw copy of a qcow2 image. Raises `MissingSoftware` without qemu-img."""
+    qemu_img = programs.find("qemu-img")
+    if qemu_img is None:
+        raise MissingSoftware(
+            f"{image} must be converted for a pool of block devices, but qemu-img is not installed",
+            hint="install it on this computer (Debian's package qemu-utils), or give a raw image",
+        ).about("image")
+    with TemporaryDirectory(prefix="pgstead-") as folder:
+        raw = Path(folder) / "image.raw"
+        run(
+            [qemu_img, "convert", "-f", "qcow2", "-O", "raw", image.absolute(), raw],
+            timeout=CONVERT_SECONDS,
+        )
+        yield raw
 
 
 def image_name(file: Path, suffix: str) -> str:
@@ -258,9 +356,13 @@ def kind_of(there: Any) -> str:
 
 
 def _volume(pool_name: str, handle: Any) -> Volume:
-    target = parsed(handle.XMLDesc()).find("target/format")
-    kind = "raw" if target is None else target.get("type", "raw")
-    return Volume(pool_name, handle.name(), handle.path(), kind, int(handle.info()[1]), handle)
+    tree = parsed(handle.XMLDesc())
+    kind, target = _DISK_KINDS.get(tree.get("type"), "volume"), tree.find("target/format")
+    image_format = "raw" if target is None else target.get("type", "raw")
+    if kind == "block" and image_format != "qcow2":
+        image_format = "raw"  # Pools of disks and LUNs report a kind of partition here.
+    capacity = int(handle.info()[1])
+    return Volume(pool_name, handle.name(), handle.path(), image_format, capacity, handle, kind)
 
 
 def _xml(name: str, size: int, kind: str | None, backing: str = "", mode: str = "") -> str:
@@ -296,4 +398,4 @@ def _digest(file: Path) -> str:
 
 def _is_qcow2(file: Path) -> bool:
     with file.open("rb") as content:
-        return content.read(4) == b"QFI\xfb"
+        return content.read(len(_QCOW2_MAGIC)) == _QCOW2_MAGIC
