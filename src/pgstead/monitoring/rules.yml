@@ -93,7 +93,9 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.stack }}: {{ $value | humanizePercentage }} of all connections are in use"
           description: "`pgstead inspect activity` lists them. Make the applications' pools smaller, or raise max_connections."
       - alert: LoadBalancerAlmostFull
-        expr: haproxy_process_current_connections / haproxy_process_max_connections > 0.8
+        expr: >-
+          haproxy_process_current_connections / haproxy_process_max_connections > 0.8
+          or max without (proxy) (haproxy_frontend_current_sessions / haproxy_frontend_limit_sessions) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

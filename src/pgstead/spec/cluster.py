@@ -454,7 +454,7 @@ class LoadBalancer(Model):
         ge=10,
         le=1_000_000,
         description=(
-            "Maximum number of sessions of a load balancer. By default more than the"
+            "Maximum number of sessions on each port for clients. By default more than the"
             " servers behind it accept, and at least 1000."
         ),
     )

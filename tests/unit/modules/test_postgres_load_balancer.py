@@ -58,6 +58,8 @@ def test_the_primary_is_asked_for_by_its_present_name(make: Make, balancer: Tree
     sections = _sections(make({**balancer, "ip": "10.1.0.9"}))
     assert sections["listen primary"] == [
         "bind 10.1.0.9:5432",
+        "tcp-request inspect-delay 21s",
+        "tcp-request content reject unless { req.len gt 0 }",
         "server postgres-1 10.1.0.5:5432 track primary_checks/postgres-1",
     ]
     promoted = '"role": "(primary|master|standby_leader)"'

@@ -147,7 +147,9 @@ CASES = [
         "LoadBalancerAlmostFull",
         {
             of("a", "haproxy_process_current_connections"): "900x99",
-            of("a", "haproxy_process_max_connections"): "1000x99",
+            of("a", "haproxy_process_max_connections"): "4000x99",
+            of("a", "haproxy_frontend_current_sessions", proxy="primary"): "900x99",
+            of("a", "haproxy_frontend_limit_sessions", proxy="primary"): "1000x99",
         },
         OF_A,
         "a of shop: 90% of its sessions are in use",

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from pgstead.connection import host_port
 from pgstead.machine import Package, Software, path
-from pgstead.membership import PatroniMember
+from pgstead.membership import LoadBalancer, PatroniMember
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.patroni_server.machine import FOLDER, patroni_program
-from pgstead.modules.patroni_server.settings import is_strict, own_roles
+from pgstead.modules.patroni_server.settings import is_logical, is_strict, own_roles
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.timings.fast_failover import obstacle
 from pgstead.timings.settings import Settings
@@ -41,6 +42,25 @@ def succession_task(site: Site) -> Task | None:
     if not is_strict(variables.patroni) or len(_members(site)) == 1:
         return None
     return Task("succession", "failover/succession_task.py", {"roster": roster(site)})
+
+
+def lease_task(site: Site) -> Task | None:
+    """Skip it if it would replace the machine, or start an agent on `local` only for this."""
+    variables, context = site.variables, site.context
+    if not isinstance(variables, PatroniServer) or context.unreachable:
+        return None
+    if context.facts.shares_kernel and not is_logical(variables.postgres):
+        return None
+    names = {variables.name, variables.member}
+    balancers = [
+        host_port(balancer.address, balancer.statistics_port)
+        for balancer in (machine.membership for machine in site.machines)
+        if isinstance(balancer, LoadBalancer)
+        and balancer.statistics_port
+        and (not balancer.members or names.intersection(balancer.members))
+    ]
+    settings = {"balancers": balancers}
+    return Task("lease", "load_balancer/lease_task.py", settings) if balancers else None
 
 
 def readiness_task(site: Site) -> Task | None:

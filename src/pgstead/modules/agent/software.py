@@ -27,6 +27,7 @@ from pgstead.modules.agent.failover import (
     COLLATIONS_TASK,
     collations_task,
     failover_task,
+    lease_task,
     readiness_task,
     roster,
     succession_task,
@@ -50,6 +51,7 @@ NOTES = AGENT_NOTES
 TASKS: Sequence[Callable[[Site], Task | None]] = (
     failover_task,
     succession_task,
+    lease_task,
     readiness_task,
     alerts_task,
     checks_task,

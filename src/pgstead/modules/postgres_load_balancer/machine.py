@@ -86,6 +86,9 @@ STATES = f"{RUN}/servers"
 HELD_SECONDS = 3
 """How many seconds a new client waits while no member accepts its connection."""
 
+SIDE_CONNECTIONS = 1000
+"""For each of the ports of the API, the statistics and the metrics, beside `max_connections`."""
+
 RESUMED = "ssl-max-ver TLSv1.2"
 """For checks. Patroni closes each connection, and only TLS 1.2 resumes a verified session without
 another key exchange, which would be most of a check's cost on both sides."""
@@ -236,7 +239,8 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
     if _pooler_way(variables, context) is not None:
         # Holds the pooler's new connections until a leader answers.
         yield _lua(POOLER_SCRIPT, checked=checked, socket=path(POOLER_SOCKET))
-    if is_reachable and (length := grace(haproxy.timings)):
+    length = grace(haproxy.timings)
+    if (is_reachable and length) or (hands_over and haproxy.checks.fall > 1):
         # Keeps the sessions of a leader whose Patroni alone does not answer.
         yield _lua(
             GRACE,
@@ -318,6 +322,8 @@ def _configuration(
         "pgstead.modules.postgres_load_balancer",
         "haproxy.cfg.j2",
         quiet=not context.unreachable,  # not worth replacing a machine for
+        side_connections=0 if context.unreachable else SIDE_CONNECTIONS,
+        takes_leases=GRACE in scripts,
         checks_state=not context.former_first_boot,
         address=address,
         addresses=addresses,

@@ -148,7 +148,7 @@ class HAProxy(Model):
         description="How fast the load balancer notices a machine that is gone.",
     )
     max_connections: int = Field(
-        default=1000, ge=1, description="Maximum number of sessions at the same time."
+        default=1000, ge=1, description="Maximum number of sessions on each port for clients."
     )
     allow_from: Many[Network] = Field(
         default=(), description="Networks whose clients may connect, to any port. By default any."

@@ -1,7 +1,8 @@
 -- Managed by pgstead: what is changed here is put back.
 -- HAProxy checks a member by asking its Patroni, which may be slow or restart while PostgreSQL is
 -- well. So while the leader's Patroni gives no answer and its PostgreSQL does, failed checks do not
--- count, for GRACE seconds. They always count if Patroni says that it does not lead.
+-- count: for GRACE seconds, and for as long as its agent proves that it has the leader's lease
+-- (lease_task.py). They always count if Patroni says that it does not lead.
 
 local BACKEND = "primary_checks"
 local GRACE = 13 -- seconds from the first failed check; they end before the lease can
@@ -26,10 +27,6 @@ local function state(server)
   return stats.status, (stats.check_status or ""):match("%w+$")
 end
 
-local function is_falling(status, result)
-  return status:match("^UP %d") and NO_ANSWER[result]
-end
-
 -- An open port proves nothing: the kernel of a frozen host accepts connections too.
 local function postgres_answers(server)
   local host, port = server:get_addr():match("^(.*):(%d+)$")
@@ -43,9 +40,23 @@ end
 -- By the server's name: when its grace ends, and the server if a failed check was taken back.
 local grace_ends, kept = {}, {}
 
+local lease = {} -- the last that was proved: its server's name, when it ends, and whether it is new
+local has_leader = false -- whether a member passes its checks
+
+-- A new proof also brings in a leader that is down, as after a start of HAProxy or a failover.
+local function needs_keeping(name, status, result)
+  local is_proved = lease.is_new and lease.name == name
+  return NO_ANSWER[result] and (status:match("^UP %d") or is_proved and status:match("^DOWN"))
+end
+
+local function may_stay(name)
+  if lease.name then return lease.name == name and now() < lease.ends end
+  return now() < grace_ends[name]
+end
+
 local function keep(name, server)
   grace_ends[name] = grace_ends[name] or now() + GRACE
-  if now() < grace_ends[name] and postgres_answers(server) and is_falling(state(server)) then
+  if may_stay(name) and postgres_answers(server) and needs_keeping(name, state(server)) then
     server:check_force_up()
     if not kept[name] then
       core.Warning("keeping the sessions of " .. name .. ": its Patroni does not answer, but its PostgreSQL does")
@@ -55,27 +66,48 @@ local function keep(name, server)
 end
 
 local function watch()
-  local falling, has_leader = {}, false
+  local falling, seen_lease, leads = {}, lease, false
   for name, server in pairs(core.backends[BACKEND].servers) do
     local status, result = state(server)
     if result == LEADS then
       grace_ends[name], kept[name] = nil, nil
-      has_leader = has_leader or status == "UP"
+      leads = leads or status == "UP"
     elseif result == DOES_NOT_LEAD then
       grace_ends[name], kept[name] = 0, nil
-    elseif is_falling(status, result) then
+      if lease.name == name then lease = {} end
+    elseif needs_keeping(name, status, result) then
       falling[name] = server
     end
   end
+  has_leader = leads
+  if has_leader then lease = {} end
   for name, server in pairs(kept) do
-    if has_leader or now() >= grace_ends[name] then
+    if has_leader or not may_stay(name) then
       server:check_force_down()
       grace_ends[name], kept[name] = 0, nil
     end
   end
   if has_leader then return end
   for name, server in pairs(falling) do keep(name, server) end
+  seen_lease.is_new = false
 end
+
+-- GET tells this clock if a proof is needed. POST /lease?ADDRESS,END is the proof.
+core.register_service("lease", "http", function(applet)
+  local address, ends = applet.qs:match("^(.+),(%d+)$")
+  if applet.method == "POST" and address then
+    for name, server in pairs(core.backends[BACKEND].servers) do
+      if server:get_addr():match("^(.*):%d+$") == address then
+        lease = { name = name, ends = tonumber(ends) - ANSWER - 1, is_new = true }
+      end
+    end
+  end
+  local clock = has_leader and "" or string.format("%d", core.now().sec)
+  applet:set_status(200)
+  applet:add_header("content-length", tostring(#clock))
+  applet:start_response()
+  applet:send(clock)
+end)
 
 core.register_task(function()
   -- After a reload, only the new worker checks the servers.
