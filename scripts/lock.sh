@@ -17,3 +17,10 @@ cp requirements.lock "$work/lock"
     echo "# scripts/requirements.py follows the \"via\" comments to pick what an installation needs."
     cat "$work/lock"
 } >requirements.lock
+
+# The same versions of Patroni and of what it needs, for the machines.
+printf '%s\n' 'patroni[etcd3,psycopg3]' setuptools |
+    "$work/venv/bin/uv" pip compile --quiet --universal --no-cache --python-version 3.11 \
+        --constraint requirements.lock --output-file "$work/pylock.toml" -
+"$work/venv/bin/python" scripts/patroni_lock.py <"$work/pylock.toml" \
+    >src/pgstead/modules/patroni_server/patroni.lock

@@ -195,6 +195,7 @@ class Server(ThreadingHTTPServer):
     """A thread for each browser, which is fine for a team."""
 
     daemon_threads = True
+    request_queue_size = socket.SOMAXCONN
     block_on_close = False
 
     def __init__(

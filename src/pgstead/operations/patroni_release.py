@@ -11,6 +11,7 @@ from pgstead.modules.parts.software import numbers
 from pgstead.modules.patroni_server import release
 from pgstead.operations.session import Session
 from pgstead.parallel import first_answer
+from pgstead.spec.settings import is_unreachable
 
 _LEADING = ("primary", "standby_leader")
 
@@ -29,14 +30,17 @@ def remember_patroni(session: Session) -> None:
     session.settle_addresses()
     materials = session.materials
     for scope in session.groups.patroni.values():
+        made = those_made(scope.members, session.state.recorded()) - session.resting.keys()
+        running = first_answer(_of_leader, {name: scope.members[name] for name in sorted(made)})
+        if running:
+            session.warn(_update_offer(session, scope, running))
         if not any(_has_venv(session, name) for name in scope.members):
             continue
         version_key, folder_key = (
             key(scope.address) for key in (release.version_key, release.folder_key)
         )
-        made = those_made(scope.members, session.state.recorded()) - session.resting.keys()
         version = (
-            first_answer(_of_leader, {name: scope.members[name] for name in sorted(made)})
+            running
             or _newest_installed(session, made)
             or materials.recall(version_key)
             or (None if made else release.TESTED)
@@ -48,6 +52,31 @@ def remember_patroni(session: Session) -> None:
             if value is not None and value != materials.recall(key):
                 materials.remember(key, value)
                 session.invalidate("machines")
+
+
+def _update_offer(session: Session, scope: PatroniScope, running: str) -> str:
+    """A warning if the cluster stays on a Patroni with faults that stop writes; else empty."""
+    machine = session.machine(min(scope.members))
+    version = machine.release or running
+    if numbers(version) >= numbers(release.OLDEST_SAFE):
+        return ""
+    if not machine.guest.install:
+        advice = "use an image with a newer one, such as `pgstead image build` makes"
+    elif not _has_venv(session, machine.name):
+        advice = "install a newer package, or set patroni_install to venv"
+    elif machine.release or not _upgrades_packages(session):
+        advice = f"set patroni_version to {release.TESTED}"
+    else:
+        advice = f"`pgstead upgrade --packages` installs {release.TESTED}, one member at a time"
+    return (
+        f"{scope.address} has Patroni {version}. Before {release.OLDEST_SAFE}, a few idle"
+        f" connections can silence its API, and a watchdog can reset a healthy standby; {advice}."
+    )
+
+
+def _upgrades_packages(session: Session) -> bool:
+    platform = session.stack.platform
+    return getattr(platform, "packages", None) != "push" and not is_unreachable(platform)
 
 
 def _has_venv(session: Session, machine: str) -> bool:

@@ -105,6 +105,56 @@ def test_statistics_want_a_client_certificate(stack: Stack) -> None:
     assert members(stack).proxy.servers()
 
 
+@contextmanager
+def stalled_clients(place: tuple[str, int], count: int, sent: bytes = b"") -> Iterator[None]:
+    with ExitStack() as opened:
+        for _ in range(count):
+            opened.enter_context(socket.create_connection(place, DEADLINE)).sendall(sent)
+        yield
+
+
+def test_idle_clients_silence_no_port(stack: Stack) -> None:
+    """They are more than Patroni has workers, and than PostgreSQL has connections."""
+    servers, dsn = members(stack), stack.dsn()
+    balancer, leader = servers.balancer, servers.postgres[stack.leader()]
+    assert balancer.api_port
+    assert balancer.statistics_port
+    for place in ((leader.address, leader.api_port), (balancer.address, balancer.api_port)):
+        with stalled_clients(place, 600):
+            assert PatroniClient(*place, balancer.operator).leads()
+    with stalled_clients((balancer.address, balancer.statistics_port), 600):
+        assert servers.proxy.servers()
+    with stalled_clients((balancer.address, balancer.port), 600), psycopg.connect(dsn) as session:
+        session.execute("SELECT txid_current()")
+
+
+def test_a_leader_with_a_silent_api_stays_while_it_has_its_lease(stack: Stack) -> None:
+    """Each client begins a TLS handshake, and so holds one of Patroni's workers for seconds."""
+    name, dsn, logged = stack.leader(), stack.dsn(), log_from_now(stack)
+    leader = members(stack).postgres[name]
+
+    def takes_writes() -> bool:
+        with suppress(psycopg.OperationalError), psycopg.connect(dsn) as new:
+            return bool(new.execute("SELECT txid_current()").fetchone())
+        return False
+
+    with (
+        psycopg.connect(dsn, autocommit=True) as session,
+        stalled_clients((leader.address, leader.api_port), 700, sent=b"\x16"),
+    ):
+        eventually(lambda: f"{KEPT} {name}" in logged(), DEADLINE)
+        logged = log_from_now(stack)
+        session.execute("SELECT pg_sleep(20), txid_current()")  # longer than any grace period
+
+        former = workers(stack)
+        for pid in mains(stack, "load-balancer-1", "haproxy"):
+            os.kill(pid, signal.SIGTERM)  # its supervisor starts it again, with all servers down
+        eventually(lambda: not workers(stack) & former, DEADLINE)
+        eventually(takes_writes, DEADLINE)
+        assert f"primary_checks/{name} succeeded" not in logged()
+    stack.becomes_whole()
+
+
 def test_sessions_survive_reloads(stack: Stack) -> None:
     with psycopg.connect(stack.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE IF NOT EXISTS here (id int)")

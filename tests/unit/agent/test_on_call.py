@@ -103,7 +103,7 @@ def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool
     for name in ("etcd-1", "postgres-1"):
         software = built[name].software
         new = [one for one in software.files if is_on_call(one.path) or "on-call" in one.path]
-        new += [one for one in software.files if one.path.endswith("/log.yml")]
+        new += [one for one in software.files if one.path.endswith(("/log.yml", "/api.yml"))]
         assert {one.on_change for one in new} == {OnChange.CREATE_ONLY}
         assert not [one for one in software.directories if is_on_call(one.path)]
         machine = resources.complete(built[name], stack.platform)

@@ -122,6 +122,7 @@ def test_what_a_change_of_a_file_takes(make: Make, patroni: Tree) -> None:
     assert effects == {
         "/etc/patroni/bootstrap.yml": OnChange.CREATE_ONLY,
         "/etc/patroni/identity.yml": OnChange.REFUSE,
+        "/etc/patroni/api.yml": OnChange.RELOAD,
         "/etc/patroni/log.yml": OnChange.RELOAD,
         "/etc/patroni/patroni.yml": OnChange.RELOAD,
     }

@@ -88,6 +88,20 @@ def test_a_new_cluster_gets_the_tested_version(cluster: Cluster) -> None:
     assert cluster.installs("postgres-1") == (TESTED, UNNAMED)
 
 
+def test_a_cluster_with_a_faulty_patroni_is_offered_the_tested_one(cluster: Cluster) -> None:
+    def offer(running: str, wanted: str = "null") -> str:
+        cluster.runs = {"postgres-1": running}
+        cluster.write(version=wanted)
+        with open_session(cluster.file) as session:
+            plan.make(session)
+            return "".join(warning for warning in session.warnings if "has Patroni" in warning)
+
+    up(cluster.file, ASKING)
+    assert f"`pgstead upgrade --packages` installs {TESTED}" in offer("4.1.5")
+    assert f"set patroni_version to {TESTED}" in offer("4.1.5", wanted="4.1.5")
+    assert offer("4.1.5", wanted=TESTED) == offer(TESTED) == offer("4.1.10") == ""
+
+
 @pytest.mark.parametrize("version", ["4.0.7", "9.0.0"])
 def test_a_cluster_keeps_its_version_and_passes_it_on(cluster: Cluster, version: str) -> None:
     def sealed() -> Any:

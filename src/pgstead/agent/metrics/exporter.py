@@ -343,12 +343,14 @@ class Server(ThreadingHTTPServer):
     """Answers clients with a certificate. One that is slow holds up no other."""
 
     daemon_threads = True
+    request_queue_size = socket.SOMAXCONN
     settings: Mapping[str, Any]
     asking = threading.Lock()
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Speak TLS, in the request's own thread. A renewed certificate is used at once."""
         request.settimeout(SECONDS)
+        request.recv(1, socket.MSG_PEEK)  # an idle client is not worth loading the certificates
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED

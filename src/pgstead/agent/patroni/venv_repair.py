@@ -1,4 +1,4 @@
-"""venv_repair FOLDER REQUIREMENT: installs Patroni anew, for the Python that runs this.
+"""venv_repair FOLDER LOCK REQUIREMENT: installs Patroni anew, for the Python that runs this.
 
 The packages for another version of Python stay, since a Patroni that runs may still load them.
 """
@@ -11,9 +11,10 @@ import shutil
 import sys
 
 from pgstead.agent.common.process import output_or_exit, run_program
+from pgstead.agent.patroni.venv_packages import install_patroni
 
 
-def _install(folder: str, requirement: str) -> None:
+def _install(folder: str, lock: str, requirement: str) -> None:
     for link in glob.glob(f"{glob.escape(folder)}/bin/python*"):  # venv keeps links that are there
         os.unlink(link)
     create = (sys.executable, "-m", "venv", folder)
@@ -21,12 +22,11 @@ def _install(folder: str, requirement: str) -> None:
         # After a partial upgrade, the former release's pip may not run on the new Python.
         output_or_exit("apt-get", "-qy", "install", "python3-pip-whl")
         output_or_exit(*create)
-    options = ("--no-input", "--disable-pip-version-check")
-    output_or_exit(f"{folder}/bin/pip", "install", *options, requirement)
+    install_patroni(folder, lock, requirement)
     output_or_exit("sync", "-f", folder)  # pip does not flush its files
 
 
-def _repair(folder: str, requirement: str) -> None:
+def _repair(folder: str, lock: str, requirement: str) -> None:
     """If pip fails, as without a package index, the former packages are put back."""
     packages = "{}/lib/python{}.{}".format(folder, *sys.version_info[:2])
     former = f"{folder}/lib/former"
@@ -34,7 +34,7 @@ def _repair(folder: str, requirement: str) -> None:
     shutil.rmtree(former, ignore_errors=True)
     os.rename(packages, former)
     try:
-        _install(folder, requirement)
+        _install(folder, lock, requirement)
     except SystemExit:
         shutil.rmtree(packages, ignore_errors=True)
         os.rename(former, packages)

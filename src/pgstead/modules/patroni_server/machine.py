@@ -64,10 +64,11 @@ from pgstead.modules.patroni_server import own_settings
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
 from pgstead.modules.patroni_server.release import (
+    SETUP,
     VENVS,
     Venv,
     chosen_venv,
-    requirement,
+    installation,
     venv_cautions,
 )
 from pgstead.modules.patroni_server.settings import (
@@ -133,6 +134,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     venv = None
     if _has_venv(variables, context):
         venv = chosen_venv(context, variables.patroni_version, data.owner, variables.name)
+    service, site = _with_site(_service(variables, venv), variables, context)
     software = combine(
         _packages(variables, context, major, venv),
         locale_software(context, locale, LOCALE),
@@ -141,13 +143,13 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         # Files are written in this order, so each program is there before a file names it.
         Software(directories=folders(), files=tuple(_hooks(variables, context))),
-        _no_delay(context),
+        site,
         _first_copy(context),
         Software(
             users=(User("postgres"),),
             directories=_directories(context),
             files=(*_files(variables, context, address, tls, locale), *tls.files),
-            services=(_service(variables, venv),),
+            services=(service,),
         ),
         _watchdog(variables, context),
         _never_leading(variables),
@@ -254,9 +256,7 @@ def _venv(venv: Venv) -> Software:
     It restarts after a repair: it starts PostgreSQL through a new interpreter with its own paths.
     """
     folder, system = venv.folder, "/usr/bin/python3"
-    pip = (path(f"{folder}/bin/pip"), "install", "--no-input", "--disable-pip-version-check")
-    wanted = requirement(venv.version)
-    trial, repair = agent.source("patroni/venv_trial.py"), agent.source("patroni/venv_repair.py")
+    trial = agent.source("patroni/venv_trial.py")
     return Software(
         packages=(Package("python3-venv"),),
         directories=(Directory(VENVS, mode=0o755),),
@@ -267,13 +267,13 @@ def _venv(venv: Venv) -> Software:
                 creates=f"{folder}/bin/pip",
             ),
             Command(
-                "patroni",
-                (*pip, wanted),
+                SETUP,
+                installation(folder, venv.version),
                 creates=f"{folder}/bin/patroni",
                 service="patroni",
                 ahead=True,
                 trial=(path(f"{folder}/bin/python3"), "-IBc", trial),
-                repair=(system, "-Ic", repair, path(folder), wanted),
+                repair=installation(folder, venv.version, "venv_repair"),
             ),
         ),
     )
@@ -306,17 +306,26 @@ def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
         yield File(HANDOVER, text, mode=0o755, on_change=OnChange.RELOAD)
 
 
-def _no_delay(context: Context) -> Software:
-    """A drop-in, so that a running Patroni need not restart: it gets this at its next start."""
-    if context.unreachable or context.facts.shares_kernel:
-        return Software()
+def _with_site(
+    service: Service, variables: PatroniServer, context: Context
+) -> tuple[Service, Software]:
+    """Give Patroni its `sitecustomize`, without a restart.
+
+    With systemd that is a drop-in, for its next start. On one computer, only new members get it.
+    """
     folder = f"{SCRIPTS}/patroni-site"
-    drop_in = f'[Service]\nEnvironment="PYTHONPATH={path(folder)}"\n'
-    files = {
-        f"{folder}/sitecustomize.py": agent.text_of("patroni/no_delay.py"),
-        "/etc/systemd/system/patroni.service.d/pgstead-no-delay.conf": drop_in,
-    }
-    return Software(
+    module = f"{folder}/sitecustomize.py"
+    files = {module: agent.text_of("patroni/sockets.py")}
+    recorded = context.recorded_values(f"machine.{variables.name}")
+    began_without = recorded and f"file:{module}" not in recorded
+    if context.unreachable or (context.facts.shares_kernel and began_without):
+        return service, Software()
+    if context.facts.shares_kernel:
+        service = replace(service, environment={**service.environment, "PYTHONPATH": path(folder)})
+    else:
+        drop_in = f'[Service]\nEnvironment="PYTHONPATH={path(folder)}"\n'
+        files["/etc/systemd/system/patroni.service.d/pgstead-no-delay.conf"] = drop_in
+    return service, Software(
         directories=(*folders(), Directory(folder, mode=0o755)),
         files=tuple(File(*file, mode=0o644, on_change=OnChange.RELOAD) for file in files.items()),
     )
@@ -395,11 +404,13 @@ def _files(
     bootstrap = {"dcs": settings, "initdb": _initdb(variables, locale)}
     local = _local_values(variables, context, address, tls)
     own = context.own_parameters.get(variables.name)
+    # Files of their own, so that no running machine is replaced for them.
+    added = OnChange.CREATE_ONLY if context.unreachable else OnChange.RELOAD
     return (
         _file("bootstrap.yml", OnChange.CREATE_ONLY, bootstrap),
         _file("identity.yml", OnChange.REFUSE, identity),
-        # A file of its own, so that no running machine is replaced for it.
-        _file("log.yml", OnChange.CREATE_ONLY if context.unreachable else OnChange.RELOAD, {}),
+        _file("api.yml", added, {}),
+        _file("log.yml", added, {}),
         _file("patroni.yml", OnChange.RELOAD, local, secret=True),
         *([own_settings.file_of(own)] if own else []),
     )

@@ -9,12 +9,21 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 
+from pgstead import agent
+from pgstead.machine import path
 from pgstead.modules.base import Context
 from pgstead.modules.parts.software import numbers
 
 TESTED = "4.1.6"
-"""The version that pgstead is tested with, as in requirements.lock."""
+"""The version that pgstead is tested with, as in requirements.lock and patroni.lock."""
+
+OLDEST_SAFE = "4.1.6"
+"""`plan` warns of the faults of earlier versions."""
+
+SETUP = "patroni"
+"""The name of the setup command that installs it. Its last argument is the `requirement`."""
 
 VENVS = "/opt/patroni"
 
@@ -43,6 +52,18 @@ class Venv:
 def requirement(version: str) -> str:
     """What pip is asked for."""
     return f"patroni[etcd3,psycopg3]=={version}"
+
+
+def lock_of(wanted: str) -> str:
+    """The packages of a `requirement` with their hashes; empty unless it is the tested version."""
+    is_tested = wanted == requirement(TESTED)
+    return Path(__file__).with_name("patroni.lock").read_text("ascii") if is_tested else ""
+
+
+def installation(folder: str, version: str, program: str = "venv_packages") -> tuple[str, ...]:
+    """The command line that installs that version into the Python environment in the folder."""
+    source, wanted = agent.source(f"patroni/{program}.py"), requirement(version)
+    return ("/usr/bin/python3", "-Ic", source, path(folder), lock_of(wanted), wanted)
 
 
 def version_key(owner: str) -> str:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import path
-from pgstead.modules.patroni_server.release import requirement
+from pgstead.modules.patroni_server.release import installation, requirement
 from pgstead.reach.base import Reach
 from pgstead.run import tail
 from pgstead.waiting import wait
@@ -144,17 +144,13 @@ def find_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str
 
     The pip of Ubuntu 22.04 has no `install --dry-run`.
     """
-    pip = [*_pip(venv, "download"), "--quiet", "--no-deps", requirement(version)]
+    pip = [path(f"{venv}/bin/pip"), "download", "--no-input", "--disable-pip-version-check"]
+    pip += ["--timeout=15", "--retries=1", "--quiet", "--no-deps", requirement(version)]
     words = [*through(proxy), *agent.command("packages/in-temporary-folder.sh", *pip)]
     reach.run(words, timeout=LIST_SECONDS).check(f"{machine}: pip", lines=2)
 
 
 def upgrade_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str | None) -> None:
     """Install that version of Patroni; what runs has all of its modules in memory."""
-    words = [*through(proxy), *_pip(venv), "--quiet", "--upgrade", requirement(version)]
+    words = [*through(proxy), *installation(venv, version)]
     reach.run(words, timeout=INSTALL_SECONDS).check(f"{machine}: pip", lines=2)
-
-
-def _pip(venv: str, verb: str = "install") -> list[str]:
-    options = ["--no-input", "--disable-pip-version-check", "--timeout=15", "--retries=1"]
-    return [path(f"{venv}/bin/pip"), verb, *options]

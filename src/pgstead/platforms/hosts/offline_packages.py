@@ -28,6 +28,7 @@ from pgstead.errors import CommandFailed, MissingSoftware, PlatformError
 from pgstead.image.recipe import Recipe
 from pgstead.image.wheels import PROCESSORS, fetch_wheels
 from pgstead.machine import Machine
+from pgstead.modules.patroni_server.release import SETUP
 from pgstead.platforms.guests.installation import is_done
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.hosts.deployment import Deployment
@@ -101,8 +102,7 @@ def _python_packages(guest: RunningMachine, machines: Iterable[Machine]) -> list
     found = dict[str, None]()
     for machine in machines:
         for command in machine.software.setup:
-            is_pip = command.argv[0].endswith("/bin/pip")
-            if is_pip and not is_done(guest, command):
+            if command.name == SETUP and not is_done(guest, command):
                 found[command.argv[-1]] = None
     return list(found)
 

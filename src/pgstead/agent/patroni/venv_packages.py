@@ -1,0 +1,34 @@
+"""venv_packages FOLDER LOCK REQUIREMENT: installs Patroni into that Python environment.
+
+LOCK has a line for each package with its hashes, or is empty for a release that has no lock.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+
+from pgstead.agent.common.process import output_or_exit
+
+LOCKED_FROM = (3, 11)
+"""The locked versions need this Python. Ubuntu 22.04 has an older one."""
+
+
+def install_patroni(folder: str, lock: str, requirement: str) -> None:
+    """Without an index, there are only wheels that were checked or built before they came here."""
+    pip = (f"{folder}/bin/pip", "install", "--no-input", "--disable-pip-version-check")
+    if not lock or sys.version_info < LOCKED_FROM or os.environ.get("PIP_NO_INDEX"):
+        output_or_exit(*pip, requirement)
+        return
+    # Two packages have no wheels. In isolation, pip would build them with an unchecked setuptools.
+    builder = next(line for line in lock.splitlines() if line.startswith("setuptools=="))
+    options = ("--require-hashes", "--no-build-isolation", "--use-pep517")
+    for text in (builder, lock):
+        with tempfile.NamedTemporaryFile("w") as file:
+            print(text, file=file, flush=True)
+            output_or_exit(*pip, *options, "--requirement", file.name)
+
+
+if __name__ == "__main__":
+    install_patroni(*sys.argv[1:])
