@@ -273,7 +273,7 @@ def _venv(venv: Venv) -> Software:
                 service="patroni",
                 ahead=True,
                 trial=(path(f"{folder}/bin/python3"), "-IBc", trial),
-                repair=installation(folder, venv.version, "venv_repair"),
+                repair=installation(folder, venv.version, "patroni/venv_repair.py"),
             ),
         ),
     )

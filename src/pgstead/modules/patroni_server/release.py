@@ -60,9 +60,11 @@ def lock_of(wanted: str) -> str:
     return Path(__file__).with_name("patroni.lock").read_text("ascii") if is_tested else ""
 
 
-def installation(folder: str, version: str, program: str = "venv_packages") -> tuple[str, ...]:
+def installation(
+    folder: str, version: str, program: str = "patroni/venv_packages.py"
+) -> tuple[str, ...]:
     """The command line that installs that version into the Python environment in the folder."""
-    source, wanted = agent.source(f"patroni/{program}.py"), requirement(version)
+    source, wanted = agent.source(program), requirement(version)
     return ("/usr/bin/python3", "-Ic", source, path(folder), lock_of(wanted), wanted)
 
 
