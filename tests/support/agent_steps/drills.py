@@ -96,17 +96,17 @@ class LateStandby:
         began = int(time.time())
         with ExitStack() as broken:
             no_etcd = "meta skgid postgres tcp dport 2379 drop"
-            broken.enter_context(_rule(late, "output", no_etcd))
+            broken.enter_context(packet_rule(late, "output", no_etcd))
             units = [_unit(self.stack, cluster.leader, one) for one in ("patroni", "agent")]
             broken.callback(old.run, "systemctl", "kill", "--signal=CONT", *units)
             old.run("systemctl", "kill", "--kill-who=main", "--signal=STOP", *units)
             self.at = time.monotonic()
             others = f"ip saddr {{ {new.address}, {late.address} }} meta l4proto tcp drop"
             # The late one is cut off first, so that the other has more WAL and wins.
-            with _rule(late, "input", f"ip saddr {old.address} tcp sport 5432 drop"):
+            with packet_rule(late, "input", f"ip saddr {old.address} tcp sport 5432 drop"):
                 lagging = "SELECT pg_last_wal_receive_lsn() - '0/0'"
                 wait(lambda: ask(new, lagging) > ask(late, lagging), deadline=60, what="a lag")
-                with _rule(old, "input", others):
+                with packet_rule(old, "input", others):
                     wait(has_taken_over, deadline=120, what="a new leader")
             rows = f"SELECT count(*) FROM {TABLE}"
             uri = self.stack.dsn("--with-password")
@@ -130,7 +130,7 @@ def _unit(stack: Stack, machine: str, service: str) -> str:
 
 
 @contextmanager
-def _rule(host: Host, hook: str, rule: str) -> Iterator[None]:
+def packet_rule(host: Host, hook: str, rule: str) -> Iterator[None]:
     chain = f"chain {hook} {{ type filter hook {hook} priority -20; {rule}; }}"
     host.run("/usr/sbin/nft", "-f", "-", given=f"table inet test_{hook} {{\n{chain}\n}}\n")
     try:
