@@ -3,15 +3,12 @@
 Emulation only. One `up` brings up an etcd member, a Patroni member on it, a load balancer and
 a PostgreSQL server of its own, each with the name and the variables of its Terraform module.
 The tests check them and change them; the last one destroys them.
-
-Unless an exhaustive test is chosen, only the two that boot side by side are there. Between them
-they have each kind of interface, disk and access; `acceptance/test_containers.py` has a cluster.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from fnmatch import fnmatch
 from pathlib import Path
@@ -46,6 +43,7 @@ REASONS = [why for why in (virtual.why_not(), registries.why_not(), oci.why_not(
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.virtual,
     pytest.mark.skipif(bool(REASONS), reason="; ".join(REASONS)),
     pytest.mark.timeout(3600),
@@ -53,21 +51,6 @@ pytestmark = [
 
 FOREIGN = "somebody-elses"
 MACHINES = tuple(SERVICES)
-IN_CI = ("etcd-1", "single")
-
-
-def each_of(machines: Iterable[str]) -> pytest.MarkDecorator:
-    cases = [
-        pytest.param(machine, marks=() if machine in IN_CI else pytest.mark.exhaustive)
-        for machine in machines
-    ]
-    return pytest.mark.parametrize("machine", cases)
-
-
-@pytest.fixture(scope="module")
-def machines(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    chosen = (test for test in request.session.items if test.path == request.path)
-    return MACHINES if any(test.get_closest_marker("exhaustive") for test in chosen) else IN_CI
 
 
 @pytest.fixture(scope="module")
@@ -104,11 +87,10 @@ def images(place: Lab, folder: Path) -> Iterator[Registry]:
 
 
 @pytest.fixture(scope="module")
-def up(place: Lab, images: Registry, machines: tuple[str, ...]) -> Lab:
+def up(place: Lab, images: Registry) -> Lab:
     """The systems, up."""
     image = usual_image(say=print).image
     document = seed_systems.systems(place.stack.name, image, place.authority, images)
-    document["modules"] = {machine: document["modules"][machine] for machine in machines}
     place.write(document)
     place.stack.up()
     return place
@@ -119,7 +101,7 @@ def test_nothing_is_left_to_do_after_up(up: Lab) -> None:
     up.stack.becomes_whole(virtual.LATE)
 
 
-@each_of(MACHINES)
+@pytest.mark.parametrize("machine", MACHINES)
 def test_the_first_boot_ends_well_and_leaves_services_that_are_enabled(
     up: Lab, machine: str
 ) -> None:
@@ -133,15 +115,15 @@ def test_the_first_boot_ends_well_and_leaves_services_that_are_enabled(
     assert json.loads(result)["v1"]["errors"] == []
 
 
-@each_of(MOUNTS)
+@pytest.mark.parametrize("machine", MOUNTS)
 def test_data_has_a_disk_of_its_own(up: Lab, machine: str) -> None:
     found = up.says(machine, "findmnt", "-no", "SOURCE,FSTYPE,LABEL,TARGET", "/dev/vdb").split()
     assert found == ["/dev/vdb", "ext4", "pgstead-data", MOUNTS[machine]]
 
 
-def test_no_private_key_stays_in_the_pool(up: Lab, machines: tuple[str, ...]) -> None:
+def test_no_private_key_stays_in_the_pool(up: Lab) -> None:
     assert not [name for name in up.volumes() if name.endswith(".iso")]
-    for machine in machines:
+    for machine in MACHINES:
         assert "cloud-init" not in up.virsh("dumpxml", machine)
 
 
@@ -150,7 +132,6 @@ def test_psql_verifies_the_single_server_in_full(up: Lab) -> None:
     assert owner == [("owner",)]
 
 
-@pytest.mark.exhaustive
 def test_patroni_serves_verified_clients_and_keeps_its_keys_in_etcd(up: Lab) -> None:
     keys = up.etcdctl("--user=root:only-for-this-test-root", "get", "/", "--prefix")
     assert f"/patroni/{up.stack.name}/leader" in keys.stdout, keys
@@ -158,7 +139,6 @@ def test_patroni_serves_verified_clients_and_keeps_its_keys_in_etcd(up: Lab) -> 
     assert app == [("app",)]
 
 
-@pytest.mark.exhaustive
 def test_whoever_is_on_call_gets_psql_and_etcdctl(up: Lab) -> None:
     for machine in ("single", "postgres-1"):
         assert up.says(machine, "pgstead-host", "psql", "-XAtc", "select 1") == "1"
@@ -166,7 +146,7 @@ def test_whoever_is_on_call_gets_psql_and_etcdctl(up: Lab) -> None:
     assert "root" in up.says("etcd-1", "pgstead-host", "etcdctl", *patience, "user", "list").split()
 
 
-@each_of(MACHINES)
+@pytest.mark.parametrize("machine", MACHINES)
 def test_each_machine_keeps_the_state_and_lets_no_package_restart_its_server(
     up: Lab, machine: str
 ) -> None:
@@ -203,13 +183,13 @@ def test_postgresql_of_its_own_runs_from_its_image(up: Lab, images: Registry) ->
     assert "postgres.local" in found.get_values_for_type(x509.DNSName)
 
 
-@each_of(MACHINES)
+@pytest.mark.parametrize("machine", MACHINES)
 def test_a_machine_has_the_address_that_it_was_given(up: Lab, machine: str) -> None:
     assert up.address(machine) == ADDRESSES[machine]
     assert seed_systems.mac(machine) in up.virsh("dumpxml", machine)
 
 
-@each_of(SHARED)
+@pytest.mark.parametrize("machine", SHARED)
 def test_two_machines_share_an_interface_of_the_host(up: Lab, machine: str) -> None:
     """It is as their variables say. pgstead enters them by the guest agent, others by network."""
     card = _shared(up.document()["modules"][machine])
@@ -245,14 +225,12 @@ def _shared(module: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-@pytest.mark.exhaustive
 def test_the_load_balancer_follows_its_primary(up: Lab) -> None:
     statement = "SELECT host(inet_server_addr()), pg_is_in_recovery()"
     found = up.query("load-balancer-1", "app", "application", statement, "app")
     assert found == [(up.address("postgres-1"), False)]
 
 
-@pytest.mark.exhaustive
 def test_what_is_changed_in_a_guest_is_seen_and_put_back(up: Lab) -> None:
     path = "/etc/haproxy/haproxy.cfg"
     before = up.says("load-balancer-1", "cat", path)
@@ -265,7 +243,6 @@ def test_what_is_changed_in_a_guest_is_seen_and_put_back(up: Lab) -> None:
     assert up.plan() == {}
 
 
-@pytest.mark.exhaustive
 def test_a_disk_grows_and_parameters_change_while_machines_run(up: Lab) -> None:
     up.query(
         "single",
@@ -303,7 +280,6 @@ def _with_parameter(up: Lab, parameter: dict[str, str]) -> dict[str, object]:
     return {**module, "params": [*module["params"], parameter]}
 
 
-@pytest.mark.exhaustive
 def test_a_disk_never_shrinks(up: Lab) -> None:
     up.change("single", data_size=2)
     up.stack.up()
@@ -315,7 +291,6 @@ def test_a_disk_never_shrinks(up: Lab) -> None:
     assert up.plan() == {}
 
 
-@pytest.mark.exhaustive
 def test_a_machine_that_gets_more_memory_keeps_its_data(up: Lab) -> None:
     make = "CREATE TABLE IF NOT EXISTS kept AS SELECT 17 AS number"
     up.query("single", "owner", "single", make, "things")
@@ -329,7 +304,6 @@ def test_a_machine_that_gets_more_memory_keeps_its_data(up: Lab) -> None:
     assert up.query("single", "owner", "single", "SELECT * FROM kept", "things") == [(17,)]
 
 
-@pytest.mark.exhaustive
 def test_a_replaced_machine_keeps_its_data(up: Lab) -> None:
     up.query(
         "load-balancer-1",
@@ -359,12 +333,10 @@ def test_a_replaced_machine_keeps_its_data(up: Lab) -> None:
 MAC = "52:54:00:99:00:17"
 
 
-def test_destroy_leaves_data_until_it_is_told_to_delete_it(
-    up: Lab, machines: tuple[str, ...]
-) -> None:
+def test_destroy_leaves_data_until_it_is_told_to_delete_it(up: Lab) -> None:
     up.stack.run("destroy", str(up.stack.file), "--yes")
     left = {name for name in up.volumes() if not name.startswith(FOREIGN)}
-    assert {name.partition("-data-")[0] for name in left} == set(MOUNTS) & set(machines)
+    assert {name.partition("-data-")[0] for name in left} == set(MOUNTS)
     assert up.virsh("list", "--all", "--name").split() == [FOREIGN]
     assert up.virsh("net-list", "--all", "--name").split() == [NETWORK]
     up.stack.run("destroy", str(up.stack.file), "--yes", "--delete-data")

@@ -70,7 +70,7 @@ def fresh_system(suite: str) -> Path:
     return cached_system(
         suite,
         shlex.join([*options, *origins]),
-        lambda target: _bootstrap([*options, suite, str(target), *origins], target.parent / "log"),
+        lambda target: bootstrap([*options, suite, str(target), *origins], target.parent / "log"),
     )
 
 
@@ -118,7 +118,12 @@ def _own_files(
         yield "root/.ssh/authorized_keys", 0o600, authorized
     if not options.sudo_password:
         yield f"etc/sudoers.d/{USER}", 0o440, f"{USER} ALL=(ALL) NOPASSWD: ALL\n"
-    if proxy := options.proxy:
+    yield from download_settings(options.proxy)
+
+
+def download_settings(proxy: str | None) -> Iterator[tuple[str, int, str]]:
+    """The files with which apt and pip get packages from where this system does."""
+    if proxy:
         lines = (f'Acquire::{kind}::Proxy "{proxy}";\n' for kind in ("http", "https"))
         yield "etc/apt/apt.conf.d/80proxy", 0o644, "".join(lines)
     pip = packages.pip_settings() | ({"proxy": proxy} if proxy else {})
@@ -149,7 +154,7 @@ def _hooks() -> list[str]:
     ]
 
 
-def _bootstrap(arguments: list[str], log: Path) -> None:
+def bootstrap(arguments: list[str], log: Path) -> None:
     """Run mmdebstrap; what is started for it ends with us, mounts included."""
     contained = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--"]
     environment = {**os.environ, "PATH": SYSTEM_PATH, "LC_ALL": "C.UTF-8"}
