@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 import ssl
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +23,7 @@ from xml.etree import ElementTree as ET
 import psycopg
 import yaml
 from handmade_asking import Etcd, elapsed, make_application, until, write
-from handmade_lab import Lab, laboratory, parser
+from handmade_lab import BACKING, Lab, laboratory, parser
 
 DEADLINE = 1200.0
 EVERY = 0.5
@@ -85,12 +86,12 @@ class Cluster:
 
 
 def volumes(domain: Path) -> dict[str, str]:
-    """The names of a domain's disks in its pool, by device."""
+    """The names of a domain's disks, by device."""
     found = {}
     for disk in ET.parse(domain).iterfind("devices/disk"):
         source, target = disk.find("source"), disk.find("target")
         if source is not None and target is not None:
-            found[target.attrib["dev"]] = source.attrib["volume"]
+            found[target.attrib["dev"]] = Path(source.attrib["file"]).name
     return found
 
 
@@ -108,10 +109,13 @@ def boot(lab: Lab, cluster: Cluster, image: Path) -> None:
     lab.image(image)
     for name in cluster.machines:
         disks(lab, cluster.rendered / name)
-    lab.pool("default")
     lab.network("bench", cluster.first("etcd").rpartition(".")[0])
     for name in cluster.machines:
-        lab.start(name, cluster.rendered / name / "domain.xml")
+        # What was rendered has words in place of the paths that only a hypervisor knows.
+        text = (cluster.rendered / name / "domain.xml").read_text()
+        text = re.sub(r"\(the folder of .*?\)", str(lab.folder), text)
+        text = re.sub(r"\(the path of .*?\)", str(lab.folder / BACKING), text)
+        lab.start(name, lab.write(f"{name}.xml", text))
 
 
 def bring_up(lab: Lab, cluster: Cluster, image: Path) -> dict[str, Any]:

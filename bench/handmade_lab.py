@@ -65,11 +65,6 @@ class Lab:
         self.undo.append(("net-destroy", name))
         self.virsh("net-create", self.write("net.xml", text))
 
-    def pool(self, name: str) -> None:
-        """The folder as a storage pool, with what is in it by now as volumes."""
-        self.undo.append(("pool-destroy", name))
-        self.virsh("pool-create-as", name, "dir", "--target", self.folder)
-
     def start(self, name: str, xml: Path) -> None:
         """Define a domain and start it."""
         self.undo.extend([("undefine", name), ("destroy", name)])
