@@ -17,6 +17,7 @@ __all__ = [
 ]  # here, and not where they are used: one lab for all
 
 pytest_plugins = ["pytester", "support.suites", "support.processor_time"]
+pytest.register_assert_rewrite("support.guards")
 
 settings.register_profile("project", deadline=None, derandomize=True)
 """Each run tries the same examples. None is judged by its time, which depends on the load."""

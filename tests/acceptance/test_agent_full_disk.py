@@ -23,7 +23,7 @@ from support.members import eventually
 from support.namespaces import holding
 from support.repair_agent import SECONDS, repair_agent
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(900)]
 
 
 @contextmanager

@@ -110,6 +110,7 @@ def test_an_incident_outlives_its_sender_and_restarts_and_is_resolved(
     server.notified("resolved", "shop:postgres-1:disk:/srv")
 
 
+@pytest.mark.exhaustive
 def test_one_server_is_enough_and_one_that_missed_the_end_learns_of_it(
     senders: Senders, server: Alertmanager, tmp_path: Path
 ) -> None:
@@ -133,6 +134,7 @@ def test_one_server_is_enough_and_one_that_missed_the_end_learns_of_it(
     assert not re.search(r"w(:|%3A)rd", str(senders.logged) + Path(teller.file).read_text())
 
 
+@pytest.mark.exhaustive
 def test_only_an_alert_that_nobody_keeps_up_is_resolved_by_another_sender(
     senders: Senders, server: Alertmanager
 ) -> None:
@@ -160,6 +162,7 @@ def test_only_an_alert_that_nobody_keeps_up_is_resolved_by_another_sender(
     assert server.alerts().keys() == of_others
 
 
+@pytest.mark.exhaustive
 def test_events_tests_and_what_ended_unheard_reach_the_receiver(
     senders: Senders, server: Alertmanager
 ) -> None:

@@ -18,6 +18,7 @@ from support.backup_server import BackupServer, backup_server, held_archiver
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.guards_data,
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
 ]
 

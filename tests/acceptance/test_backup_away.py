@@ -207,6 +207,7 @@ def test_nothing_begins_below_a_folder_that_is_no_longer_mounted(own_folder: Pat
         assert catalog(stack)["holes"] == []
 
 
+@pytest.mark.guards_data
 def test_nothing_begins_where_fstab_wants_something_mounted(own_folder: Path) -> None:
     function, fstab = own_folder / "mounted", own_folder / "fstab"
     function.write_text(render("pgstead.agent", "backups/mounted.sh.j2"))

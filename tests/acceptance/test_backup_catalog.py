@@ -129,6 +129,7 @@ def as_another_member(server: BackupServer) -> None:
         one.unlink()
 
 
+@pytest.mark.guards_data
 def test_a_gap_begins_with_the_last_commit_and_one_full_backup_ends_it(
     server: BackupServer,
 ) -> None:
@@ -184,6 +185,7 @@ def test_a_long_archive_is_listed_once_and_then_only_at_its_end(server: BackupSe
     assert rows(thorough=True) == [(256, 5 * 256 + 7), (5 * 256 + 8, 21 * 256 - 1)]
 
 
+@pytest.mark.guards_data
 def test_a_backlog_of_two_timelines_that_is_archived_side_by_side_is_no_gap(
     server: BackupServer,
 ) -> None:
@@ -205,6 +207,7 @@ def test_a_backlog_of_two_timelines_that_is_archived_side_by_side_is_no_gap(
         assert not is_listed()
 
 
+@pytest.mark.guards_data
 def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> None:
     odd = "dä mage=d"
     server.sql(f'CREATE DATABASE "{odd}"')
@@ -248,6 +251,7 @@ def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> N
     assert [one.damaged for one in seen(server).taken] == [True, True, False]
 
 
+@pytest.mark.guards_data
 def test_what_a_new_leader_must_know_is_in_the_repository(server: BackupServer) -> None:
     old = server.notes / "verified"
     old.write_text(f"0 {int(time.time()) - 60}\nof a former repository\n")
@@ -315,6 +319,7 @@ def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
     assert "not looked for 5 minutes" in catalog.warnings(seen(server))["schedule"]
 
 
+@pytest.mark.guards_data
 def test_a_killed_backup_has_failed_and_one_that_the_agents_stop_ends_has_not(
     server: BackupServer,
 ) -> None:
@@ -346,6 +351,7 @@ def test_a_killed_backup_has_failed_and_one_that_the_agents_stop_ends_has_not(
         checkpointer.resume()
 
 
+@pytest.mark.guards_data
 @pytest.mark.skipif(os.geteuid() != 0, reason="the member needs a mount namespace of its own")
 def test_a_new_member_gets_the_tablespaces_and_keeps_wal_on_its_disk(
     server: BackupServer, memory_folder: Path

@@ -14,6 +14,7 @@ from support.backup_server import BackupServer, backup_server
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.guards_data,
     pytest.mark.timeout(600),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
 ]

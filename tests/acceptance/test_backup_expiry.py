@@ -66,6 +66,7 @@ def make_older(server: BackupServer, days: dict[str, int]) -> None:
         one.write_bytes(openssl("-e", text.encode()))
 
 
+@pytest.mark.guards_data
 def test_expiry_keeps_each_moment_within_keep_and_fails_no_backup(server: BackupServer) -> None:
     server.sql("CREATE TABLE days (day int)")
     ages = {30: "full", 25: "incr", 20: "full", 5: "full"}
@@ -101,6 +102,7 @@ def test_expiry_keeps_each_moment_within_keep_and_fails_no_backup(server: Backup
     assert (check["ok"], check["rows"]) == (True, len(ages)), check["said"]
 
 
+@pytest.mark.guards_data
 def test_a_backup_fails_when_its_wal_is_not_archived(server: BackupServer) -> None:
     with held_archiver(server), pytest.raises(calls.Failed, match="WAL was archived for 1 s"):
         server.ask("backup", kind="full", server={"patience": 1})

@@ -26,6 +26,7 @@ def notes(stack: Stack) -> list[str]:
         return [note for (note,) in session.execute("SELECT note FROM notes ORDER BY 1")]
 
 
+@pytest.mark.guards_data
 def test_a_repository_of_an_earlier_release_is_restored(own_folder: Path) -> None:
     if (installed_programs().parent.name, platform.machine()) != ("15", "x86_64"):
         pytest.skip("the backup is of PostgreSQL 15 on x86-64")

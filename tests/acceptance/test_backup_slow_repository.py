@@ -106,6 +106,7 @@ def test_a_standby_catches_up_though_every_answer_is_late(
     eventually(lambda: standby.sql("SELECT count(*) FROM pg_stat_wal_receiver"), 60)
 
 
+@pytest.mark.guards_data
 def test_only_a_repository_that_lacks_the_segment_proves_damage(
     pair: tuple[BackupServer, BackupServer], open_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

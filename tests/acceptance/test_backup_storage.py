@@ -50,16 +50,19 @@ def keeps_files(storage: Storage, top: str) -> None:
     assert storage.names(top) == ["a b+ä"]
 
 
+@pytest.mark.guards_data
 def test_a_folder_keeps_files(tmp_path: Path) -> None:
     with opened(folder=str(tmp_path)) as storage:
         keeps_files(storage, f"{tmp_path}/new")
 
 
+@pytest.mark.guards_data
 def test_a_bucket_keeps_files(bucket: Bucket) -> None:
     with opened(s3=bucket.settings) as storage:
         keeps_files(storage, "/pgstead/shop")
 
 
+@pytest.mark.guards_data
 @pytest.mark.skipif(SSHD is None, reason="no sshd: apt-get install openssh-server")
 def test_only_the_known_sftp_server_keeps_files(own_folder: Path) -> None:
     own_folder.chmod(0o755)

@@ -19,7 +19,7 @@ from pgstead.membership import PostgresAccess, Role
 from support.libc import install_libc
 from support.outside import HOST, Outside, debian_style
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(300)]
 
 SCHEMA = """
 CREATE EXTENSION btree_gist;

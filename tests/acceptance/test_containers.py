@@ -130,6 +130,7 @@ def slowly(true: Callable[[], bool], what: str, seen: Callable[[], str] = str) -
     wait(true, deadline=REJOINED, what=what, interval=(0.5, 2), error=seen)
 
 
+@pytest.mark.guards_module("kvm-etcd-server", "kvm-patroni-server", "kvm-postgres-load-balancer")
 def test_a_cluster_of_containers_boots_changes_and_is_adopted(
     stack: Stack, daemon: Libvirtd
 ) -> None:

@@ -333,6 +333,7 @@ def test_at_the_question(stack: Stack, answer: bytes, code: int, words: str) -> 
 # -- the state and its key
 
 
+@pytest.mark.guards_data
 def test_a_lost_key_and_a_wrong_key_overwrite_nothing(stack: Stack) -> None:
     stack.write(platform={"kind": "memory"}, **standalone())
     stack.up()

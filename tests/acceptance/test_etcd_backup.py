@@ -94,6 +94,7 @@ def pids(stack: Stack) -> dict[str, set[int]]:
     return {name: mains(stack, name, "etcd") for name in MEMBERS}
 
 
+@pytest.mark.guards_data
 def test_a_deleted_key_comes_back_and_users_log_in(stack: Stack) -> None:
     put(app(stack), "/app/kept", "as it was")
     (found,) = stack.json("backup", str(stack.file))
@@ -127,6 +128,7 @@ def test_passwords_of_now_hold_after_a_snapshot_from_before(stack: Stack) -> Non
     assert stack.plan() == {}
 
 
+@pytest.mark.guards_data
 def test_another_stacks_patroni_meets_no_leader_of_former_times(stack: Stack) -> None:
     client = members(stack).etcd
     put(client, "/service/other/initialize", "123")
@@ -140,6 +142,7 @@ def test_another_stacks_patroni_meets_no_leader_of_former_times(stack: Stack) ->
     assert [one.key for one in found] == ["/service/other/initialize"]
 
 
+@pytest.mark.guards_data
 def test_a_damaged_snapshot_is_told_before_anything_stops(stack: Stack) -> None:
     stack.run("backup", str(stack.file))
     newest = max((stack.root / "backups/keys/etcd").iterdir())
@@ -157,6 +160,7 @@ def test_a_damaged_snapshot_is_told_before_anything_stops(stack: Stack) -> None:
     assert "no snapshot from before" in restore(stack, "--to", "2020-01-01", code=1)
 
 
+@pytest.mark.guards_data
 def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
     put(app(stack), "/app/kept", "still")
     stack.run("backup", str(stack.file))
@@ -181,6 +185,7 @@ def test_other_settings_of_backups_restart_no_etcd(stack: Stack) -> None:
     assert pids(stack) == before
 
 
+@pytest.mark.guards_data
 def test_a_second_repository_has_snapshots_that_restore_alone(stack: Stack) -> None:
     far, near = stack.root / "backups/far", stack.root / "backups/keys"
     second = {"second": {"repository": {"folder": str(far)}}}
@@ -200,6 +205,7 @@ def test_a_second_repository_has_snapshots_that_restore_alone(stack: Stack) -> N
     assert stack.plan() == {}
 
 
+@pytest.mark.guards_data
 def test_all_data_lost_comes_back_and_the_members_are_as_any_others(stack: Stack) -> None:
     put(app(stack), "/app/kept", "of all")
     client = members(stack).etcd
@@ -250,6 +256,7 @@ exec etcd "$@"
 """
 
 
+@pytest.mark.guards_data
 def test_where_etcd_does_not_start_with_it_the_former_data_serves_again(own_folder: Path) -> None:
     own_folder.chmod(0o755)
     program = own_folder / "etcd"
@@ -272,6 +279,7 @@ REDIRECT = """<?xml version="1.0" encoding="UTF-8"?>
 <Error><Code>PermanentRedirect</Code><Message>Use the specified endpoint.</Message></Error>"""
 
 
+@pytest.mark.guards_data
 def test_a_bucket_that_stores_nothing_is_a_problem(own_folder: Path) -> None:
     own_folder.chmod(0o755)
     words = "answers 301: PermanentRedirect: Use the specified endpoint."

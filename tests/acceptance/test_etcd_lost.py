@@ -48,6 +48,7 @@ def refused(stack: Stack) -> str:
     return " ".join(told.split())
 
 
+@pytest.mark.guards_data
 def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
     name, patroni = f"etcd.{stack.name}", f"patroni.{stack.name}"
     stack_members = members(stack)

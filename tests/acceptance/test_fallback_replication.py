@@ -210,6 +210,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.guards_data
 @pytest.mark.parametrize(
     ("old", "new"), [(17, 18), pytest.param(15, 17, marks=pytest.mark.exhaustive)]
 )
@@ -268,6 +269,7 @@ def tables_that_cannot_be_followed_are_named(pair: Pair) -> None:
     pair.sql(f"DROP TABLE {', '.join(REFUSED)}; DROP PUBLICATION IF EXISTS own")
 
 
+@pytest.mark.guards_data
 def test_a_fallback_harms_no_application_and_no_subscriber(open_folder: Path) -> None:
     with servers(open_folder, 17, 18) as pair:
         with psycopg.connect(pair.uri(), dbname="postgres", autocommit=True) as session:

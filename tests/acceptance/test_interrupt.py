@@ -153,6 +153,7 @@ main()
 """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.certificates
 @pytest.mark.timeout(900)
 def test_a_real_up_is_resumed_after_signals_a_failed_step_and_kills(small: Stack) -> None:

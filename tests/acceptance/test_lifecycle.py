@@ -12,7 +12,12 @@ from support.ledger import writing
 from support.members import members, session_of
 from support.stack import QUICKSTART, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.quick, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.guards_data,
+    pytest.mark.quick,
+    pytest.mark.timeout(900),
+]
 
 BACKUP = {"verify": False}
 

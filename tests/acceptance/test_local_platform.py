@@ -305,6 +305,7 @@ def test_a_machine_whose_folder_is_gone_is_made_anew_without_leftovers(case: Loc
     assert not processes.alive(before)
 
 
+@pytest.mark.exhaustive
 def test_what_outlives_its_supervisor_is_seen_and_taken_over(case: LocalCase) -> None:
     resource = case.create(case.machine())
     orphan = case.main()
@@ -326,6 +327,7 @@ def test_what_outlives_its_supervisor_is_seen_and_taken_over(case: LocalCase) ->
     assert not processes.alive(orphan)
 
 
+@pytest.mark.exhaustive
 def test_what_outlives_its_supervisor_is_stopped_with_its_machine(case: LocalCase) -> None:
     resource = case.create(case.machine())
     kill_supervisor(case)
@@ -334,6 +336,7 @@ def test_what_outlives_its_supervisor_is_stopped_with_its_machine(case: LocalCas
     assert case.differences(resource) == {"running:server": "stopped"}
 
 
+@pytest.mark.exhaustive
 def test_there_is_never_a_second_supervisor(case: LocalCase) -> None:
     case.create(case.machine())
     kill_supervisor(case)
@@ -387,6 +390,7 @@ def test_a_port_that_is_taken_is_told_of_with_who_took_it(case: LocalCase) -> No
     assert case.platform.occupied(case.addresses) == {}
 
 
+@pytest.mark.exhaustive
 def test_a_server_that_never_listens_is_waited_for_up_to_its_deadline(case: LocalCase) -> None:
     machine = case.machine(command=("/bin/sleep", "1000"), ready=Probe(PORT, deadline=0.5))
     with pytest.raises(NotReady, match=r"server on one to be ready on 127\..*\nits log is empty"):
@@ -434,6 +438,7 @@ def test_stop_and_start_and_restart(case: LocalCase) -> None:
         case.platform.restart("one", "nothing")
 
 
+@pytest.mark.guards_data
 @pytest.mark.parametrize("lost", [False, True])
 def test_delete_keeps_data_aside_unless_told_otherwise(case: LocalCase, *, lost: bool) -> None:
     resource = case.create(case.machine())
@@ -502,6 +507,7 @@ def test_a_link_in_the_servers_own_folder_leads_nowhere_else(case: LocalCase) ->
     assert list(target.iterdir()) == []
 
 
+@pytest.mark.exhaustive
 def test_logs_are_followed_through_a_rotation(case: LocalCase) -> None:
     case.create(case.machine())
     reach = case.platform.reach("one")
@@ -561,6 +567,7 @@ def live_and_die(home: Path) -> None:
     assert {one.name for one in home.iterdir()} <= {".cache"}  # the user's, not the stack's
 
 
+@pytest.mark.exhaustive
 def test_an_ordinary_user_needs_no_root(case: LocalCase) -> None:
     as_ordinary_user(case, live_and_die)
 
@@ -704,6 +711,7 @@ def shared_by(process: int) -> set[Path]:
     return {Path(name) for name in re.findall(r"/dev/shm/\S+", maps)}
 
 
+@pytest.mark.exhaustive
 def test_there_is_never_a_second_haproxy(case: LocalCase) -> None:
     case.addresses |= case.platform.allocate(["lb"], case.addresses)
     address = case.addresses["lb"]

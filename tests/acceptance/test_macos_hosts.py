@@ -108,8 +108,8 @@ def test_a_sentinel_watches(mac: Stack) -> None:
 
 
 def test_a_drill_loses_no_row(mac: Stack) -> None:
-    any_outage = ("--assert", "write_outage >= 0s")
-    (report,) = mac.json("drill", "--yes", "--fault", "leader-dead", *any_outage)["rounds"]
+    limit = ("--assert", "write_outage <= 50s")
+    (report,) = mac.json("drill", "--yes", "--fault", "leader-dead", *limit)["rounds"]
     assert (report["rows"]["lost"]["count"], report["rivals"]) == (0, False)
 
 

@@ -14,7 +14,7 @@ from pgstead.caches import cache_folder
 from pgstead.platforms.local.binaries import Binaries
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 THERE = Binaries({}, cache_folder(), None).require("postgresql").version.partition(".")[0]
 """The major version that is installed."""

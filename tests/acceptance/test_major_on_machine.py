@@ -303,6 +303,7 @@ def has_statistics(leader: Member) -> None:
     assert set(extended) == {"of_child", "of_events", "sampled"}
 
 
+@pytest.mark.guards_data
 def test_what_the_upgrade_would_stumble_over_is_found_before(open_folder: Path) -> None:
     with lived_in_leader(open_folder, 15, 17) as leader, standby_of(leader) as standby:
         standby.catch_up(leader)
@@ -376,6 +377,7 @@ def whole_versions(member: Member) -> set[int]:
     return found
 
 
+@pytest.mark.guards_data
 def test_the_old_version_comes_back_from_wherever_a_machine_was_killed(open_folder: Path) -> None:
     with lived_in_leader(open_folder, 15, 17) as leader, standby_of(leader) as standby:
         before, layouts = contents(leader.admin), [leader.layout(), standby.layout()]

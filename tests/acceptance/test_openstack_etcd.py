@@ -10,10 +10,7 @@ from support.etcd_root import etcdctl, keep
 from support.members import mains
 from support.stack import Stack, stack_in
 
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.timeout(600),
-]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 MEMBERS = ("etcd-1", "etcd-2")
 

@@ -98,6 +98,7 @@ def test_from_nothing_to_nothing(cloud: CloudProject) -> None:
     assert cloud.project.left() == {}
 
 
+@pytest.mark.guards_data
 def test_a_machine_keeps_its_data_when_it_is_made_anew(cloud: CloudProject) -> None:
     stack, wanted = cloud.stack(), plain()
     stack.up(wanted)
@@ -183,6 +184,7 @@ def test_power_is_told_boot_by_boot(cloud: CloudProject) -> None:
     stack.destroy()
 
 
+@pytest.mark.guards_data
 @pytest.mark.parametrize(
     "state",
     [

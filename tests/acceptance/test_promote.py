@@ -106,6 +106,7 @@ def move() -> Iterator[Move]:
         yield Move(site, second, ledger.lost(target), changed, is_standby)
 
 
+@pytest.mark.guards_data
 def test_a_server_that_is_followed_by_its_url_moves_in(move: Move) -> None:
     """`test_follow_url.py` has the variants."""
     assert not move.lost
@@ -114,6 +115,7 @@ def test_a_server_that_is_followed_by_its_url_moves_in(move: Move) -> None:
     assert move.site.plan() == {}
 
 
+@pytest.mark.guards_data
 def test_sites_are_swapped_and_swapped_back(move: Move) -> None:
     move.second.write(following(move.site, with_postgres(**LISTED)))
     move.second.up()

@@ -10,7 +10,7 @@ from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clusters.patroni.rebuild_steps import Data
 from support.backup_server import BackupServer, backup_server
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.guards_data]
 
 LEFT_IN_FILE = "SELECT 16777216 - (pg_current_wal_insert_lsn() - '0/0')::int8 % 16777216"
 

@@ -16,7 +16,7 @@ from pgstead.agent.common.wal import parse_lsn
 from support.backup_server import BackupServer, backup_server
 from support.members import eventually
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.guards_data]
 
 MIB = 2**20
 

@@ -20,7 +20,7 @@ from pgstead.modules.backups.pgbackrest import CONFIGURATION, PROGRAM
 from support import lived_in
 from support.backup_server import USER, BackupServer, backup_server
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 KEEP = ".kept-test"
 PGAUDIT = any(Path("/usr/lib/postgresql").glob("*/lib/pgaudit.so"))

@@ -23,6 +23,7 @@ from support.backup_server import USER, BackupServer, backup_server, held_archiv
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.guards_data,
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
 ]
 

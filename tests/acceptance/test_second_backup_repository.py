@@ -17,6 +17,7 @@ from support.stack import SMALL, Stack
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.guards_data,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
 ]

@@ -14,7 +14,7 @@ import pytest
 from support.members import eventually, mains
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 
 def server(**variables: Any) -> dict[str, Any]:

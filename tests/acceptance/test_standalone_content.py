@@ -44,6 +44,7 @@ def stack(folder: Path) -> Iterator[Stack]:
         yield made
 
 
+@pytest.mark.guards_data
 def test_a_slot_is_made_put_back_and_dropped_by_name_only(stack: Stack) -> None:
     slots, there = {"cdc": {"database": "shop"}}, "select slot_name from pg_replication_slots"
     up(stack, slots=slots)
@@ -98,6 +99,7 @@ def test_a_grant_lets_a_role_read_until_it_leaves_the_file(stack: Stack) -> None
         ask(stack, "select 1", *analyst)
 
 
+@pytest.mark.guards_data
 def test_what_is_renamed_loses_no_data(stack: Stack) -> None:
     up(stack, roles={"old": {}}, databases={"old": {"extensions": ["pg_trgm"]}})
     ask(stack, "create table kept as select 1", "--admin", "--database=old")

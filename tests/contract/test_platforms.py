@@ -341,6 +341,7 @@ def is_on(platform: Platform) -> bool:
     return False
 
 
+@pytest.mark.guards_data
 @cloud_exhaustive
 @pytest.mark.parametrize("data", Data)
 def test_what_was_deleted_is_gone_and_its_data_only_when_told_so(

@@ -34,6 +34,7 @@ def delete(stack: LibvirtStack, fate: Data) -> list[str]:
     return titles
 
 
+@pytest.mark.guards_data
 def test_data_put_aside_is_never_found_again(stack: LibvirtStack) -> None:
     stack.up(machine())
     (first,) = (name for name in stack.volumes() if "-data-" in name)
@@ -52,6 +53,7 @@ def test_data_put_aside_is_never_found_again(stack: LibvirtStack) -> None:
     assert stack.platform().kept() == ()
 
 
+@pytest.mark.guards_data
 def test_data_that_is_kept_is_told_and_found_again(stack: LibvirtStack) -> None:
     stack.up(machine())
     (first,) = (name for name in stack.volumes() if "-data-" in name)
@@ -65,6 +67,7 @@ def test_data_that_is_kept_is_told_and_found_again(stack: LibvirtStack) -> None:
     assert [name for name in stack.volumes() if "-data-" in name] == [first]
 
 
+@pytest.mark.guards_data
 def test_a_machine_that_is_gone_is_known_to_have_data(stack: LibvirtStack) -> None:
     """So that a member is made around its data, rather than removed from its cluster."""
     stack.up(machine())
@@ -83,6 +86,7 @@ def test_a_machine_that_is_gone_is_known_to_have_data(stack: LibvirtStack) -> No
     assert not platform.keeps_data("thing-2")
 
 
+@pytest.mark.guards_data
 def test_a_lost_volume_with_the_only_copy_is_not_made_anew(stack: LibvirtStack) -> None:
     """Whoever lost machine and disk is told, instead of being given an empty one."""
     stack.up(machine())
@@ -107,6 +111,7 @@ def test_an_image_that_was_uploaded_elsewhere_goes_too(stack: LibvirtStack) -> N
     assert not any(name.endswith(suffix) for name in stack.volumes())
 
 
+@pytest.mark.guards_data
 def test_other_stacks_data_is_not_seen(stack: LibvirtStack) -> None:
     stack.up(machine())
     other = replace(stack, stack_id="another", records={})

@@ -122,6 +122,7 @@ def test_another_version_is_installed_and_set_up_before_its_service_restarts(
     assert not any("restart" in words for words in guest.ran)
 
 
+@pytest.mark.guards_data
 def test_disks_grow_while_the_machine_runs_and_never_shrink(stack: LibvirtStack) -> None:
     stack.up(machine())
     boot = stack.platform().power("thing-1")
@@ -155,6 +156,7 @@ def test_memory_changes_with_a_restart(
     assert stack.platform().power("thing-1") != before
 
 
+@pytest.mark.guards_data
 def test_a_new_image_replaces_the_machine_and_keeps_its_data(stack: LibvirtStack) -> None:
     stack.up(machine())
     pool = stack.daemon.images / "pool"
@@ -193,6 +195,7 @@ def test_another_boot_is_not_powered_off(stack: LibvirtStack) -> None:
         stack.platform().power_off("thing-1", "12345")
 
 
+@pytest.mark.guards_data
 def test_what_is_not_the_stacks_own_is_not_touched(stack: LibvirtStack) -> None:
     other = replace(stack, stack_id="another")
     stack.up(machine())

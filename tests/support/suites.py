@@ -28,6 +28,7 @@ LONGEST_FIRST = (
     "acceptance/test_hosts_second_backup_repository",
     "acceptance/clients",
     "acceptance/faults",
+    "acceptance/changes",
     "acceptance/upgrades",
     "acceptance/contents",
     "acceptance/backups",
@@ -41,7 +42,6 @@ LONGEST_FIRST = (
     "acceptance/repositories",
     "acceptance/test_second_backup_repository",
     "acceptance/quickstart",
-    "acceptance/changes",
     "contract/test_platforms",
     "acceptance/test_containers",
     "acceptance/scaling",
@@ -71,6 +71,9 @@ _NEEDS_CLOUD = re.compile(r"acceptance/test_openstack_(?!etcd)|contract/.*\[open
 
 AGAIN = Path("build/again.txt")
 """The failed tests that `make again` repeats."""
+
+GUARDS = frozenset({"guards_data", "guards_module"})
+"""The markers of tests that CI must run, whatever `exemptions.py` lists."""
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
@@ -166,7 +169,10 @@ def pytest_make_collect_report(
 def _without_unlisted_skip(report: Report, config: pytest.Config) -> Report:
     if report.skipped and config.option.listed_skips_only and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
-        if not exemptions.may_be_skipped(report.nodeid, reason):
+        if GUARDS.intersection(getattr(report, "keywords", ())):
+            report.outcome = "failed"
+            report.longrepr = f"skipped, although it guards data or a module: {reason}"
+        elif not exemptions.may_be_skipped(report.nodeid, reason):
             report.outcome = "failed"
             report.longrepr = f"skipped, which tests/support/exemptions.py does not allow: {reason}"
     return report

@@ -6,7 +6,7 @@ from support.backups import execute
 from support.members import eventually, members, session_of
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 
 def test_nothing_confirmed_is_missing_after_a_failover_without_the_repository(

@@ -46,6 +46,7 @@ def leave_no_backup_due(stack: Stack) -> None:
     stack.run("backup", str(stack.file))
 
 
+@pytest.mark.guards_data
 def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack, uri: str) -> None:
     execute(uri, "CREATE TABLE counted AS SELECT generate_series(1, 100)")
     before, admin = time.time(), stack.dsn("--admin")
@@ -96,6 +97,7 @@ def test_a_wrong_key_is_told(stack: Stack) -> None:
         assert "encrypted with another key" in refusal(stack, "--latest")
 
 
+@pytest.mark.guards_data
 def test_another_clusters_backups_are_refused_and_never_overwritten(stack: Stack) -> None:
     leave_no_backup_due(stack)
     (own,) = (stack.root / "backups").glob("*/backup/*")

@@ -8,7 +8,7 @@ from support.backups import execute
 from support.library_examples import program
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def test_the_examples_switch_over_and_restore(stack: Stack, uri: str) -> None:

@@ -23,6 +23,7 @@ def restore(stack: Stack, *words: str, code: int = 0) -> str:
     return done.stdout + done.stderr
 
 
+@pytest.mark.guards_data
 def test_any_moment_comes_back_also_one_that_a_restore_had_left(stack: Stack, uri: str) -> None:
     execute(uri, "CREATE TABLE first (id int)")
     before = now()
@@ -55,6 +56,7 @@ def test_a_point_comes_back_and_one_that_is_not_there_stops_nothing(stack: Stack
     assert tables(uri) == {"pointed"}
 
 
+@pytest.mark.guards_data
 def test_where_the_goal_is_not_reached_all_serves_as_before(stack: Stack, uri: str) -> None:
     execute(uri, "CREATE TABLE still (id int)")
     stack.run("restore-point", str(stack.file), "noted")
@@ -69,6 +71,7 @@ def test_where_the_goal_is_not_reached_all_serves_as_before(stack: Stack, uri: s
     assert "still" in tables(uri)
 
 
+@pytest.mark.guards_data
 def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack, uri: str) -> None:
     execute(uri, "CREATE TABLE here (id int)")
     with psycopg.connect(uri) as session:

@@ -10,6 +10,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(1200)]
 
 
+@pytest.mark.guards_data
 def test_a_copy_never_takes_the_place_of_another_stack(stack: Stack) -> None:
     for name, why in ((stack.name, "already"), ("../x", "cannot be the name")):
         words = ("restore", str(stack.file), "--latest", "--as", name, "--yes")
@@ -17,6 +18,7 @@ def test_a_copy_never_takes_the_place_of_another_stack(stack: Stack) -> None:
         assert not (stack.folder / f"{stack.name}.yaml").exists()
 
 
+@pytest.mark.guards_data
 def test_a_copy_beside_the_original_has_the_table_back(stack: Stack, uri: str) -> None:
     execute(uri, "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
     admin = stack.dsn("--admin")

@@ -16,7 +16,7 @@ from support.members import mains, members
 from support.stack import Stack
 from support.stack_edits import edit
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.guards_data]
 
 PASSPHRASE = {"PGSTEAD_PASSPHRASE": "correct horse battery"}
 SERVERS = {"postgres-1": "postgres", "postgres-2": "postgres", "etcd-1": "etcd"}

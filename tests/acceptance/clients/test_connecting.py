@@ -26,7 +26,7 @@ from support.members import eventually
 from support.stack import Stack
 from support.stack_edits import edit, require
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 ROLE, DATABASE, PASSWORD = "shop-web", "shop data", "a b+c&d:e@f/g'h\"$i\\j%41#?"
 
@@ -53,9 +53,9 @@ def stack(stack: Stack) -> Stack:
     [
         ((), "f"),
         (("--pooled",), "f"),
-        pytest.param(("--direct",), "f", marks=pytest.mark.exhaustive),
-        pytest.param(("--read-only",), "t", marks=pytest.mark.exhaustive),
-        pytest.param(("--direct", "--read-only"), "t", marks=pytest.mark.exhaustive),
+        (("--direct",), "f"),
+        (("--read-only",), "t"),
+        (("--direct", "--read-only"), "t"),
     ],
 )
 def test_each_driver_connects(stack: Stack, words: tuple[str, ...], standby: str) -> None:
@@ -65,7 +65,6 @@ def test_each_driver_connects(stack: Stack, words: tuple[str, ...], standby: str
             assert one.insists(WHO) == f"{ROLE}|{DATABASE}|{standby}|t", one.driver
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("words", [(), ("--pooled",)])
 def test_an_older_pg_of_node_verifies_the_server(stack: Stack, words: tuple[str, ...]) -> None:
     url = stack.dsn("--for", "node", "--with-password", *words)
@@ -74,7 +73,6 @@ def test_an_older_pg_of_node_verifies_the_server(stack: Stack, words: tuple[str,
         assert one.ask("select current_user") == "ok app"
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_a_driver_takes_the_passfile_and_refuses_another_authority(
     stack: Stack, driver: str, tmp_path: Path
@@ -101,7 +99,6 @@ class Place(TestCase):
 """
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("words", [(), ("--pooled",)])
 def test_djangos_test_runner_creates_and_drops_its_database(
     stack: Stack, words: tuple[str, ...], tmp_path: Path
@@ -121,7 +118,6 @@ def test_djangos_test_runner_creates_and_drops_its_database(
         assert not client.execute("SELECT FROM pg_database WHERE datname ~ '^test_'").rowcount
 
 
-@pytest.mark.exhaustive
 def test_the_plain_string_has_no_timeouts_and_points_to_the_others(stack: Stack) -> None:
     done = stack.run("dsn", str(stack.file))
     assert "timeout" not in done.stdout
@@ -131,7 +127,6 @@ def test_the_plain_string_has_no_timeouts_and_points_to_the_others(stack: Stack)
     assert told["connections_with_timeouts"]["primary"] == stack.dsn("--for", "libpq")
 
 
-@pytest.mark.exhaustive
 def test_a_folder_holds_all_that_an_application_needs(stack: Stack, tmp_path: Path) -> None:
     there = tmp_path / "an other place"
     stack.run("env", str(stack.file), "--role", ROLE, "--to", "new/one", "--at", str(there))
@@ -165,7 +160,6 @@ def test_bad_input_is_refused_and_no_file_of_the_users_is_lost(
     assert {one.name: one.read_text() for one in tmp_path.iterdir()} == {"ca.crt": "mine"}
 
 
-@pytest.mark.exhaustive
 def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
     edit(stack, postgres={"roles": {"reader": {"password": "the first one"}}})
     stack.up()
@@ -177,7 +171,6 @@ def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
         psycopg.connect(printed, password="the first one")
 
 
-@pytest.mark.exhaustive
 def test_a_password_with_line_breaks_works_without_a_passfile(stack: Stack) -> None:
     for words in ((), ("--pooled",)):
         psycopg.connect(stack.dsn("--role", "poet", "--with-password", *words)).close()
@@ -186,7 +179,6 @@ def test_a_password_with_line_breaks_works_without_a_passfile(stack: Stack) -> N
     assert "--with-password" in stack.run("dsn", str(stack.file), "--role", "poet", code=2).stderr
 
 
-@pytest.mark.exhaustive
 def test_a_client_that_stops_reading_keeps_its_session(stack: Stack) -> None:
     """The servers' windows stay full for longer than any of their timeouts for a dead peer."""
     ways = [stack.dsn("--for", "libpq", *words) for words in ((), ("--pooled",), ("--direct",))]
@@ -203,7 +195,6 @@ def test_a_client_that_stops_reading_keeps_its_session(stack: Stack) -> None:
         assert [sum(1 for _ in one) for one in copies] == [rows] * len(ways)
 
 
-@pytest.mark.exhaustive
 def test_a_load_that_waits_for_a_lock_is_cut_only_with_the_fast_timeouts(
     stack: Stack, tmp_path: Path
 ) -> None:
@@ -232,7 +223,6 @@ def is_refused(host: str, port: int) -> bool:
         return client.connect_ex((host, port)) != 0
 
 
-@pytest.mark.exhaustive
 def test_libpq_moves_on_from_a_load_balancer_without_a_primary(stack: Stack) -> None:
     plain = stack.dsn()
     told = conninfo_to_dict(plain)

@@ -26,7 +26,7 @@ from support.members import eventually, members, session_of
 from support.stack import Stack
 from support.stack_edits import require
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 Connection = psycopg.Connection[Any]
 

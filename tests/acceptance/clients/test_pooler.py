@@ -27,6 +27,7 @@ from support.stack_edits import require
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer"),
     pytest.mark.timeout(600),
 ]
@@ -60,10 +61,7 @@ def kill_leader(stack: Stack) -> None:
     kill(stack, stack.leader())
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize(
-    "change", [pytest.param(switch, marks=pytest.mark.exhaustive), kill_leader]
-)
+@pytest.mark.parametrize("change", [(switch), kill_leader])
 def test_idle_clients_stay_connected(
     stack: Stack, idle: Clients, change: Callable[[Stack], None]
 ) -> None:
@@ -100,7 +98,6 @@ def test_who_may_log_in(stack: Stack) -> None:
     assert not enters("postgres", admin), "superusers go past the pooler"
 
 
-@pytest.mark.exhaustive
 def test_a_client_leaves_a_pooler_that_has_no_primary(stack: Stack) -> None:
     """Its next host is this same load balancer's port for the standbys."""
     balancer, leader = members(stack).balancer, stack.leader()
@@ -132,7 +129,6 @@ def test_a_client_leaves_a_pooler_that_has_no_primary(stack: Stack) -> None:
     eventually(lambda: served_by() == balancer.pooler_port, 30)
 
 
-@pytest.mark.exhaustive
 def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     def state() -> str:
         members = {one["machine"]: one for one in stack.status()["members"]}
@@ -146,7 +142,6 @@ def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     assert stack.plan() == {}
 
 
-@pytest.mark.exhaustive
 def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) -> None:
     one = members(stack).balancer
     login = Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.operator.ca)

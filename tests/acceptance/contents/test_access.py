@@ -11,7 +11,7 @@ from support.members import eventually, members
 from support.stack import SMALL, UNCHECKED, Stack, stack_in
 from support.stack_edits import edit
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def execute(stack: Stack, *statements: str, database: str = "postgres") -> None:
@@ -40,7 +40,6 @@ def nothing_left_open(stack: Stack) -> None:
         assert found == 0
 
 
-@pytest.mark.exhaustive
 def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     line = "hostssl app app 127.0.0.0/8 scram-sha-256"
     edit(stack, postgres={"pg_hba": [line], "access": None})
@@ -75,7 +74,6 @@ def test_roles_changed_by_hand_are_told_and_put_back(stack: Stack) -> None:
         ("ALTER DATABASE postgres ALLOW_CONNECTIONS false", "not currently accepting connections"),
     ],
 )
-@pytest.mark.exhaustive
 def test_the_superuser_is_let_in_again(stack: Stack, statement: str, told: str) -> None:
     execute(stack, statement, database="app")
     assert told in " ".join(stack.status()["problems"])
@@ -85,7 +83,6 @@ def test_the_superuser_is_let_in_again(stack: Stack, statement: str, told: str) 
     nothing_left_open(stack)
 
 
-@pytest.mark.exhaustive
 def test_patroni_is_let_in_again_where_nobody_leads(stack: Stack) -> None:
     execute(stack, "ALTER ROLE postgres PASSWORD 'by hand'")
     stack.run("stop", str(stack.file), "--yes")
@@ -103,7 +100,6 @@ def test_patroni_is_let_in_again_where_nobody_leads(stack: Stack) -> None:
     nothing_left_open(stack)
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "line",
     [
@@ -129,7 +125,6 @@ def test_pg_hba_reaches_patroni_that_it_keeps_out(stack: Stack, line: str) -> No
     nothing_left_open(stack)
 
 
-@pytest.mark.exhaustive
 def test_a_first_start_that_fails_says_why_and_takes_the_corrected_file(own_folder: Path) -> None:
     small = {**SMALL, "postgres": {"members": 1}, "load_balancer": {"members": 0}}
     wrong = {"members": 1, "parameters": {"shared_preload_libraries": "nowhere"}}

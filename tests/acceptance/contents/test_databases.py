@@ -12,7 +12,7 @@ from support.contents import DATABASE, DATABASES, ROLE, ROLES
 from support.stack import Stack
 from support.stack_edits import edit
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(900)]
 
 
 def stack_file(stack: Stack, roles: dict[str, Any], databases: dict[str, Any]) -> None:

@@ -282,6 +282,7 @@ def test_the_load_balancer_sees_the_leader_no_more(stack: Stack, cluster: Drille
         wait(lambda: len(found.up("read_only")) == standbys, deadline=DEADLINE, what="standbys")
 
 
+@pytest.mark.guards_data
 @needs_cutting
 def test_writes_wait_for_standbys_that_hear_nothing(stack: Stack, cluster: DrilledCluster) -> None:
     with (

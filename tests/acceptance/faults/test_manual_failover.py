@@ -11,7 +11,7 @@ from support.members import eventually, members, session_of
 from support.processes import suspended, those
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 ROW = "a row that only two members have"
 

@@ -19,6 +19,7 @@ from support.hosts.installed import prefer_older_packages
 from support.hosts.lab import NETWORK, THREE, Host, Lab
 from support.hosts.stacks import BARE, SPARE, VIRTUAL_IP, editing, own_sockets, platform
 from support.ledger import writing
+from support.members import members
 from support.shared_cluster import shared_cluster
 from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
 
@@ -78,6 +79,17 @@ def lab(cluster: Cluster) -> Lab:
 @pytest.fixture
 def stack(cluster: Cluster) -> Stack:
     return cluster.stack
+
+
+@pytest.fixture
+def default_lease(stack: Stack) -> Iterator[None]:
+    """For tests that wait until the leader's lease has ended."""
+    servers = members(stack)
+    patroni = servers.api(next(iter(servers.postgres)))
+    timings, before = {"ttl": 20, "retry_timeout": 8, "loop_wait": 2}, patroni.config()
+    patroni.patch_config(timings)
+    yield
+    patroni.patch_config({name: before[name] for name in timings})
 
 
 @pytest.fixture

@@ -19,10 +19,9 @@ from support.ledger import writing
 from support.members import members
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 
-@pytest.mark.exhaustive
 def test_drivers_go_on_and_commands_work_without_the_first_host(lab: Lab, stack: Stack) -> None:
     """Each driver holds a connection through it. node's pg takes one host, so it is left out."""
     host, second, _ = hosts_of(lab, stack)
@@ -76,7 +75,6 @@ def switched_over(stack: Stack, _: Host) -> Iterator[None]:
     yield
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("fault", [cut_off, powered_off, switched_over])
 def test_direct_clients_leave_a_deposed_leader(
     lab: Lab, stack: Stack, fault: Callable[[Stack, Host], AbstractContextManager[None]]
@@ -113,7 +111,6 @@ def holder(lab: Lab, stack: Stack) -> str | None:
     return names[0] if len(names) == 1 else None
 
 
-@pytest.mark.exhaustive
 def test_writes_go_on_when_the_virtual_ip_moves(lab: Lab, stack: Stack) -> None:
     with writing(stack.dsn("--with-password")) as ledger:
         first = wait(lambda: holder(lab, stack), deadline=60, what="one host to have the address")

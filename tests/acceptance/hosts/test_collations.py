@@ -93,6 +93,7 @@ def roles(stack: Stack) -> list[str]:
     return [leader, *sorted(members(stack).postgres.keys() - {leader})]
 
 
+@pytest.mark.guards_data
 def test_a_standby_whose_libc_is_upgraded_while_it_runs_gets_no_reads(
     lab: Lab, stack: Stack, libc: str
 ) -> None:

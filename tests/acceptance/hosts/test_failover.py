@@ -21,6 +21,9 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 Events = Callable[[], list[str]]
 
+WRITES_RETURN = ("--assert", "write_outage <= 50s")
+"""Sooner than the lease of this cluster ends. The drill's own 15 s are for default timings."""
+
 
 @pytest.fixture
 def sentinel(stack: Stack) -> Iterator[Events]:
@@ -48,11 +51,11 @@ def sentinel(stack: Stack) -> Iterator[Events]:
 @pytest.mark.parametrize(
     "fault",
     [
-        pytest.param("leader-dead", marks=pytest.mark.exhaustive),  # `bulk-load` ends with it
-        pytest.param("leader-unplugged", marks=pytest.mark.exhaustive),
-        pytest.param("leader-frozen", marks=pytest.mark.exhaustive),  # silent, as an unplugged one
+        pytest.param("leader-dead", marks=pytest.mark.exhaustive),  # as in `production`
+        pytest.param("leader-unplugged", marks=pytest.mark.guards_data),
+        pytest.param("leader-frozen", marks=pytest.mark.guards_data),
         pytest.param("postgres-frozen", marks=pytest.mark.exhaustive),
-        "bulk-load",
+        pytest.param("bulk-load", marks=pytest.mark.exhaustive),
     ],
 )
 def test_a_drill_ends_in_a_failover_by_the_agents(lab: Lab, stack: Stack, fault: str) -> None:
@@ -71,9 +74,9 @@ def test_a_drill_ends_in_a_failover_by_the_agents(lab: Lab, stack: Stack, fault:
         assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
 
 
-def scenario(stack: Stack, name: str) -> tuple[dict[str, Any], dict[str, str]]:
+def scenario(stack: Stack, name: str, *options: str) -> tuple[dict[str, Any], dict[str, str]]:
     """The report of a round that passed, and the machine of each state that was seen in it."""
-    words = ("--direct", "--fault", name, "--assert", "write_outage >= 0s")
+    words = ("--direct", "--fault", name, *options)
     done = stack.run("drill", "--yes", *words, "--format", "json", code=None)
     assert done.returncode == 0, done.stderr
     (report,) = json.loads(done.stdout)["rounds"]
@@ -83,17 +86,7 @@ def scenario(stack: Stack, name: str) -> tuple[dict[str, Any], dict[str, str]]:
     return report, {step["name"]: step["machine"] for step in seen}
 
 
-@pytest.fixture
-def default_lease(stack: Stack) -> Iterator[None]:
-    """For drills that wait until the leader's lease has ended."""
-    servers = members(stack)
-    patroni = servers.api(next(iter(servers.postgres)))
-    timings, before = {"ttl": 20, "retry_timeout": 8, "loop_wait": 2}, patroni.config()
-    patroni.patch_config(timings)
-    yield
-    patroni.patch_config({name: before[name] for name in timings})
-
-
+@pytest.mark.guards_data
 @pytest.mark.usefixtures("default_lease")
 def test_a_drill_elects_a_lagging_standby_which_is_promoted_only_with_every_commit(
     stack: Stack,
@@ -109,6 +102,7 @@ def test_a_drill_elects_a_lagging_standby_which_is_promoted_only_with_every_comm
     assert all(promotion["at"] > elected for promotion in report["promotions"]), steps
 
 
+@pytest.mark.guards_data
 @pytest.mark.parametrize(
     "fault",
     [
@@ -118,13 +112,13 @@ def test_a_drill_elects_a_lagging_standby_which_is_promoted_only_with_every_comm
     ],
 )
 def test_a_drill_ends_with_another_leader_than_the_sick_one(stack: Stack, fault: str) -> None:
-    report, _ = scenario(stack, fault)
+    report, _ = scenario(stack, fault, *WRITES_RETURN)
     sick = report["steps"][0]["machine"]
     assert report["promotions"], report["heard"]
     assert sick not in {promotion["machine"] for promotion in report["promotions"]}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.guards_data
 @pytest.mark.usefixtures("default_lease")
 def test_a_drill_with_a_restarted_standby_loses_no_row(stack: Stack) -> None:
     report, _ = scenario(stack, "restarted-standby")
@@ -133,7 +127,7 @@ def test_a_drill_with_a_restarted_standby_loses_no_row(stack: Stack) -> None:
 
 @pytest.mark.exhaustive
 def test_a_drill_fails_over_while_readers_hold_up_the_replay(stack: Stack) -> None:
-    report, seen = scenario(stack, "long-query")
+    report, seen = scenario(stack, "long-query", *WRITES_RETURN)
     assert "replay-waits" in seen
     assert report["promotions"]
 
@@ -212,6 +206,7 @@ def test_a_frozen_leader_is_fenced_alone(lab: Lab, stack: Stack, sentinel: Event
     assert host.boot_id == boot
 
 
+@pytest.mark.guards_data
 def test_a_host_that_does_not_answer_is_fenced_by_its_power(
     lab: Lab, stack: Stack, sentinel: Events
 ) -> None:

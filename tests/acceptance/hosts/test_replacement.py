@@ -11,7 +11,7 @@ from support.hosts.stacks import editing, host_of, hosts_of, leader_and_host, pl
 from support.ledger import writing
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
 def replace(lab: Lab, stack: Stack, lost: Host, spare: Host) -> None:
@@ -21,6 +21,7 @@ def replace(lab: Lab, stack: Stack, lost: Host, spare: Host) -> None:
         document["platform"] |= platform(lab, *names)
 
 
+@pytest.mark.guards_data
 def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stack) -> None:
     with writing(stack.dsn("--with-password")) as ledger:
         ledger.goes_on()
@@ -32,6 +33,7 @@ def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stac
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stack) -> None:
     """One is reinstalled, and the other is replaced."""
     with psycopg.connect(stack.dsn("--with-password"), autocommit=True) as client:
@@ -65,6 +67,7 @@ def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stac
     lost.reinstall()
 
 
+@pytest.mark.exhaustive
 def test_a_host_is_replaced_by_another(lab: Lab, stack: Stack) -> None:
     lost, hosts = host_of(lab, stack, "postgres-3"), hosts_of(lab, stack)
     (spare,) = (host for host in lab.hosts.values() if host not in hosts)

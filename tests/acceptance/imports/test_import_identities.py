@@ -55,6 +55,7 @@ def each(statements: str) -> str:
     return ";".join(statements.format(table) for table in TABLES)
 
 
+@pytest.mark.guards_data
 def test_a_unique_index_is_the_identity_of_the_copy_until_the_cut_over(sides: Sides) -> None:
     old, stack = sides.source.uri(), sides.stack
     sides.create(f"{SCHEMA}; {each('INSERT INTO {} SELECT n, n FROM generate_series(1, 99) n')}")

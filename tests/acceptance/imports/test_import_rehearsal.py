@@ -80,6 +80,7 @@ SELECT string_agg(upper(word), ' ' ORDER BY word)
 FROM (SELECT word FROM words UNION ALL TABLE "Größen") AS both_tables"""
 
 
+@pytest.mark.guards_data
 def test_a_database_with_a_locale_that_is_not_utf8_moves_in_and_back(sides: Sides) -> None:
     old, stack = sides.source, sides.stack
     old.make_locale(LOCALE)

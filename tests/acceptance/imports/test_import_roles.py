@@ -21,7 +21,7 @@ from support.imports import NEEDS_SERVERS, Sides, empty_sides, importing, sql
 from support.lived_in import DATABASE
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900), NEEDS_SERVERS]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900), NEEDS_SERVERS]
 
 WORD = "of the source"
 
@@ -86,7 +86,6 @@ def listed(sides: Sides) -> Iterator[Sides]:
     sql(sides.admin, AS_NEW, "postgres")
 
 
-@pytest.mark.exhaustive
 def test_roles_keep_their_attributes_and_their_logins(listed: Sides) -> None:
     old, stack = listed.source, listed.stack
     listed.create(ROLES)
@@ -252,7 +251,6 @@ def _edit(stack: Stack, **changes: Any) -> None:
     stack.file.write_text(yaml.safe_dump(tree))
 
 
-@pytest.mark.exhaustive
 def test_the_advice_leads_to_a_cut_over_with_the_same_answers(own_folder: Path) -> None:
     with empty_sides(own_folder) as sides:
         old, stack = sides.source, sides.stack
@@ -311,7 +309,6 @@ def test_the_advice_leads_to_a_cut_over_with_the_same_answers(own_folder: Path) 
         assert stack.plan() == {}
 
 
-@pytest.mark.exhaustive
 def test_a_password_that_cannot_be_read_is_tried(sides: Sides) -> None:
     old, stack = sides.source, sides.stack
     sides.create(

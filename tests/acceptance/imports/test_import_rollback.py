@@ -147,6 +147,7 @@ def imports(sides: Sides) -> str:
     return " ".join(sides.stack.status(code=0)["imports"])
 
 
+@pytest.mark.guards_data
 def test_a_return_keeps_to_the_constraints_triggers_and_readers_of_the_source(sides: Sides) -> None:
     """The login is no superuser, so it has to alter tables, and the source logs that."""
     old, stack = sides.source, sides.stack
@@ -219,6 +220,7 @@ def two_databases(sides: Sides, schema: str, login: str) -> Iterator[tuple[Datab
         yield origin, copy
 
 
+@pytest.mark.exhaustive
 def test_event_triggers_that_forbid_a_return_are_passed_or_named(sides: Sides) -> None:
     old = sides.source
     with two_databases(sides, f"{SCHEMA}; {FORBID}", old.login) as (origin, copy):
@@ -241,6 +243,7 @@ def test_event_triggers_that_forbid_a_return_are_passed_or_named(sides: Sides) -
     assert sql(old.uri(), written, "twin") == 201
 
 
+@pytest.mark.exhaustive
 def test_a_log_of_statements_that_is_guarded_keeps_the_last_of_them(sides: Sides) -> None:
     guard = "CREATE TRIGGER kept BEFORE DELETE ON ddl FOR EACH ROW EXECUTE FUNCTION refuse()"
     old = sides.source
@@ -263,6 +266,7 @@ CREATE TABLE prices (at timestamptz CHECK (at::date = '2026-01-02'), word text,
   price money CHECK (price::numeric >= 100))"""
 
 
+@pytest.mark.guards_data
 def test_rows_are_computed_with_the_applications_settings_and_compared(sides: Sides) -> None:
     old, settings = sides.source, {"TimeZone": "Asia/Tokyo", "lc_monetary": "ja_JP.UTF-8"}
     old.make_locale(settings["lc_monetary"])
@@ -297,6 +301,7 @@ def test_rows_are_computed_with_the_applications_settings_and_compared(sides: Si
         assert contents.make_equal(origin, copy, tables, returning=True).changed == set()
 
 
+@pytest.mark.guards_data
 def test_rows_are_compared_and_written_across_encodings(sides: Sides) -> None:
     old, side = sides.source, source_of(sides.source.uri())
     table = "public.words (é text PRIMARY KEY, n int, g text GENERATED ALWAYS AS (é) STORED)"

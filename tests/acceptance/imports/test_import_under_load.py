@@ -48,6 +48,7 @@ def unequal(old: Source, stack: Stack) -> list[str]:
     return [one for one in found if one.startswith((f"{DATABASE}:", f"{ODD}:"))]
 
 
+@pytest.mark.guards_data
 def test_a_lived_in_database_moves_in_and_back_under_load(sides: Sides) -> None:
     old, stack = sides.source, sides.stack
     old.fill()

@@ -18,7 +18,7 @@ from support.members import mains, members
 from support.stack import Stack
 from support.stack_edits import edit
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive]
 
 THREE = ("etcd-1", "etcd-2", "etcd-3")
 

@@ -38,6 +38,7 @@ def repaired(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_files_edited_removed_and_opened(stack: Stack) -> None:
     patroni = stack.machine("postgres-1") / "etc/patroni/patroni.yml"
     haproxy = stack.machine("load-balancer-1") / "etc/haproxy/haproxy.cfg"
@@ -98,6 +99,7 @@ def test_settings_of_patroni(stack: Stack) -> None:
     assert members(stack).api("postgres-1").config()["ttl"] == 20
 
 
+@pytest.mark.guards_data
 def test_slots_of_subscribers_stay(stack: Stack) -> None:
     """Patroni keeps a slot over failovers if its settings name it, and drops it if they do not."""
     leader = stack.leader()

@@ -179,6 +179,7 @@ def killed(stack: Stack) -> list[psutil.Process]:
     return found
 
 
+@pytest.mark.guards_data
 def test_after_a_reboot_up_brings_all_back_with_its_data(stack: Stack, session: Session) -> None:
     wait(lambda: not killed(stack), deadline=60, what="everything to be gone")
     for machine in session.machines:  # what lies in /run and in /tmp is gone after a boot
@@ -240,6 +241,7 @@ def test_names_that_do_not_exist_are_told_with_those_that_do(stack: Stack) -> No
     assert "there is no member postgres-9" in said
 
 
+@pytest.mark.exhaustive
 def test_what_killed_servers_left_in_memory_goes_with_their_data(stack: Stack) -> None:
     notes = [one.read_text().splitlines() for one in stack.root.rglob("postmaster.pid")]
     segments = {lines[6].split()[1] for lines in notes}

@@ -81,6 +81,7 @@ def shown(moment: float) -> str:
     return datetime.fromtimestamp(moment, UTC).isoformat()
 
 
+@pytest.mark.guards_data
 def test_a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
     admin, before = stack.dsn("--admin"), time.time()
     switch = "SELECT pg_walfile_name(pg_switch_wal())"
@@ -123,6 +124,7 @@ def a_full_backup_ends_the_gap(stack: Stack) -> None:
     stack.becomes_whole()
 
 
+@pytest.mark.guards_data
 @pytest.mark.usefixtures("used_up")
 def test_backups_outlive_their_stack_and_its_state(stack: Stack) -> None:
     destroy_names_the_way_back(stack)
@@ -179,6 +181,7 @@ def without_a_state_nothing_is_chosen_in_silence(stack: Stack, first: str) -> No
     stack.run("backup")
 
 
+@pytest.mark.guards_data
 @pytest.mark.usefixtures("used_up")
 def test_a_former_repository_stays_restorable(stack: Stack) -> None:
     a_repository_that_cannot_be_written_changes_nothing(stack)

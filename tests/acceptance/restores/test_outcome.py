@@ -53,6 +53,7 @@ def write_server(stack: Stack, **content: Any) -> None:
     stack.write(certificate_authorities={"own": {}}, modules=modules, backup={"verify": False})
 
 
+@pytest.mark.guards_data
 def test_what_was_dropped_comes_back_and_stays(stack: Stack) -> None:
     drop_and_restore(stack, partial(write_member, stack))
 

@@ -65,6 +65,7 @@ def lived_in_cluster(stack: Stack, memory_folder: Path) -> Iterator[None]:
         stack.file.unlink()
 
 
+@pytest.mark.guards_data
 def test_a_lived_in_cluster_is_previewed_and_restored(stack: Stack) -> None:
     admin, layout = stack.dsn("--admin"), links(data_of(stack))
     then = lived_in.contents(admin)

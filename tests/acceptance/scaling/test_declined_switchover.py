@@ -15,7 +15,7 @@ from support.ledger import writing
 from support.members import eventually, members
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 STARTUP_PROCESS = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"
 WRITE_4_MIB = "SELECT pg_logical_emit_message(true, '', repeat('x', 1 << 22))"
@@ -54,7 +54,6 @@ def test_a_switchover_waits_for_its_successor_to_become_a_voter(stack: Stack) ->
     assert stack.leader() == standby
 
 
-@pytest.mark.exhaustive
 def test_a_switchover_that_stays_declined_stops_no_server(stack: Stack) -> None:
     leader, started = stack.leader(), members(stack).started()
     with standby_without_vote(stack, leader) as standby:
@@ -64,7 +63,6 @@ def test_a_switchover_that_stays_declined_stops_no_server(stack: Stack) -> None:
     assert (stack.leader(), members(stack).started()) == (leader, started)
 
 
-@pytest.mark.exhaustive
 def test_a_successor_that_falls_behind_between_attempts_is_waited_for(stack: Stack) -> None:
     leader, servers = stack.leader(), members(stack)
     before = declines(stack, leader)

@@ -10,7 +10,7 @@ from support.members import eventually, members
 from support.processes import suspended
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 
 def test_a_new_copy_waits_for_the_standby_that_lags(stack: Stack) -> None:

@@ -46,6 +46,7 @@ def of_size(stack: Stack, count: int) -> None:
     stack.becomes_whole()
 
 
+@pytest.mark.guards_data
 def test_three_become_five_and_three_again(stack: Stack) -> None:
     timeline = members(stack).timeline(stack.leader())
     with writing(stack.dsn()) as ledger:
@@ -90,6 +91,7 @@ def lose(stack: Stack, machine: str) -> None:
     eventually(gone)  # PostgreSQL's children outlive it for a moment, and may write
 
 
+@pytest.mark.guards_data
 @pytest.mark.parametrize(
     "kind",
     [*(pytest.param(one, marks=pytest.mark.exhaustive) for one in ("etcd", "standby")), "leader"],

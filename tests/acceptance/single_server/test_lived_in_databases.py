@@ -16,6 +16,7 @@ from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.timeout(300),
     pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer"),
 ]
@@ -46,7 +47,6 @@ def stack(stack: Stack) -> Stack:
     return stack
 
 
-@pytest.mark.exhaustive
 def test_any_password_works_by_passfile_and_through_the_pooler(stack: Stack) -> None:
     assert ask(stack.dsn("--admin"), "select 1", password=MD5) == [1]
     pooled = stack.dsn("--pooled", "--role=mart")
@@ -76,7 +76,6 @@ def test_settings_of_roles_and_databases_do_not_hold_for_pgstead(stack: Stack) -
     assert ask(stack.dsn("--role", name), "select current_database()") == [name]
 
 
-@pytest.mark.exhaustive
 def test_an_extension_without_the_schema_public_is_left_to_its_user(stack: Stack) -> None:
     up(stack, databases={"bare": {}})
     admin = stack.dsn("--admin")
@@ -94,7 +93,6 @@ def test_the_superuser_is_let_in_again_whatever_is_set(stack: Stack) -> None:
         up(stack)
 
 
-@pytest.mark.exhaustive
 def test_roles_that_cannot_log_in_are_named_and_repaired(stack: Stack) -> None:
     admin, mart = stack.dsn("--admin"), stack.dsn("--role=mart")
     changes = {
@@ -121,7 +119,6 @@ def test_roles_that_cannot_log_in_are_named_and_repaired(stack: Stack) -> None:
     ask(admin, "grant connect on database mart to public")
 
 
-@pytest.mark.exhaustive
 def test_a_role_without_any_database_is_named(stack: Stack) -> None:
     admin = stack.dsn("--admin")
     names = ask(admin, "select quote_ident(datname) from pg_database where not datistemplate")
@@ -134,7 +131,6 @@ def test_a_role_without_any_database_is_named(stack: Stack) -> None:
         ask(admin, f"grant connect on database {', '.join(names)} to public")
 
 
-@pytest.mark.exhaustive
 def test_a_test_runner_creates_and_drops_its_database(stack: Stack) -> None:
     admin, mart = stack.dsn("--admin"), stack.dsn("--role=mart")
     ask(admin, "alter role long createdb")
@@ -151,7 +147,6 @@ def test_a_test_runner_creates_and_drops_its_database(stack: Stack) -> None:
     assert ask(admin, creators) == ["long"], "the stack file says nothing about it"
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("password", PASSWORDS.values(), ids=PASSWORDS.keys())
 def test_a_cluster_starts_with_any_password_of_its_own(own_folder: Path, password: str) -> None:
     names = ("superuser", "replication", "rewind", "application")
@@ -166,7 +161,6 @@ def test_a_cluster_starts_with_any_password_of_its_own(own_folder: Path, passwor
         assert ask(stack.dsn("--pooled"), "select 1", password=password) == [1]
 
 
-@pytest.mark.exhaustive
 @pytest.mark.skipif(not NEWER.is_dir(), reason="PostgreSQL 17 is not installed")
 def test_timeouts_that_only_newer_versions_have(own_folder: Path) -> None:
     own_folder.chmod(0o755)

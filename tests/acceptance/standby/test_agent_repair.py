@@ -19,7 +19,7 @@ from support.repair_agent import SECONDS, RepairAgent, repair_agent, settings_of
 from support.stack import Stack
 from support.standby import data_of, leader_and_standby, remove_traces, replicate
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 def test_a_standby_is_repaired_by_its_agent(stack: Stack, open_folder: Path) -> None:

@@ -39,12 +39,14 @@ def test_up_copies_a_damaged_standby_again_though_killed_at_every_step(stack: St
     nothing_is_left_to_do(stack)
 
 
+@pytest.mark.guards_data
 def test_up_copies_a_damaged_standby_again(stack: Stack) -> None:
     standby = damage_the_standby(stack)
     assert f"copy {standby} again from" in stack.run("up", str(stack.file), "--yes").stderr
     nothing_is_left_to_do(stack)
 
 
+@pytest.mark.guards_data
 def test_a_server_starts_after_a_promotion_that_broke_off_before_its_timeline(stack: Stack) -> None:
     leader, standby = leader_and_standby(stack)
     timeline, data = members(stack).timeline(leader), data_of(stack, standby)
@@ -91,6 +93,7 @@ def lose_a_row(stack: Stack, leader: str, standby: str) -> Path:
     return data_of(stack, leader) / "pg_wal" / wal
 
 
+@pytest.mark.guards_data
 def test_a_former_leader_with_rows_of_its_own_is_left_to_the_user_by_up_and_the_agent(
     stack: Stack, open_folder: Path
 ) -> None:
@@ -135,6 +138,7 @@ def test_a_standby_that_serves_is_copied_by_name(stack: Stack) -> None:
     remove_traces(stack, standby)
 
 
+@pytest.mark.guards_data
 def test_only_a_standby_is_rebuilt(stack: Stack) -> None:
     leader = stack.leader()
     said = stack.run("rebuild", str(stack.file), leader, "--yes", code=1).stderr

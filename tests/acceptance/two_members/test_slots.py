@@ -20,6 +20,7 @@ def ask(stack: Stack, statement: str) -> list[tuple[Any, ...]]:
         return cursor.fetchall() if cursor.description else []
 
 
+@pytest.mark.guards_data
 def test_no_change_is_lost_when_the_primary_changes(stack: Stack) -> None:
     assert stack.plan() == {}
     ask(stack, "create table orders (n int primary key)")
@@ -59,6 +60,7 @@ def test_a_copy_that_lacks_its_wal_is_reported_until_the_subscriber_has_read(sta
     stack.becomes_whole()
 
 
+@pytest.mark.guards_data
 def test_a_slot_that_is_not_declared_is_named_and_kept(stack: Stack) -> None:
     ask(stack, "select pg_create_logical_replication_slot('own', 'test_decoding')")
     (change,) = stack.plan().values()
@@ -70,6 +72,7 @@ def test_a_slot_that_is_not_declared_is_named_and_kept(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
+@pytest.mark.guards_data
 def test_a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(stack: Stack) -> None:
     ask(stack, "select pg_drop_replication_slot('cdc')")
     lost = "slot cdc was lost in a drop on the primary"

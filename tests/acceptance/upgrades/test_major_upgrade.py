@@ -260,6 +260,7 @@ def test_a_pause_gives_a_transaction_its_time_and_holds_nobody_meanwhile(sevente
         assert not was_open.result()
 
 
+@pytest.mark.guards_data
 @needs_newest
 def test_a_rollback_keeps_every_row(seventeen: Stack) -> None:
     stack = seventeen
@@ -271,6 +272,7 @@ def test_a_rollback_keeps_every_row(seventeen: Stack) -> None:
     shutil.rmtree(new_data)
 
 
+@pytest.mark.guards_data
 @needs_newest
 def test_a_lived_in_cluster_keeps_everything_and_no_standby_is_copied(seventeen: Stack) -> None:
     stack = seventeen

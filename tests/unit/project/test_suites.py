@@ -91,6 +91,15 @@ def test_a_skip_fails_in_ci_unless_it_is_listed(
     run(pytester, project, "--listed-skips-only").assert_outcomes(errors=1)
 
 
+def test_no_list_allows_a_guard_to_be_skipped(
+    pytester: pytest.Pytester, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(exemptions.SKIPS, "test_guard", "no server")
+    guard = "import pytest\n@pytest.mark.guards_data\ndef test_it(): pytest.skip('no server')"
+    pytester.makepyfile(**{"tests/test_guard": guard})
+    run(pytester, project, "--listed-skips-only").assert_outcomes(passed=2, failed=1)
+
+
 def test_a_files_tests_share_a_worker(
     pytester: pytest.Pytester, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
