@@ -62,7 +62,7 @@ production: dev ## the stack of docs/production.md on three hosts, with everythi
 	$(PYTEST) -m alone tests/acceptance/production
 
 # Emulated machines miss their deadlines if anything runs beside them.
-virtual: dev ## two virtual machines on libvirt: etcd, and a PostgreSQL server of its own
+virtual: dev ## one virtual machine on libvirt: a standalone PostgreSQL server
 	$(PYTEST) -m 'virtual and not exhaustive' tests/e2e
 
 exhaustive: dev ## kills at every step, other releases of Debian, and other variants

@@ -1,4 +1,4 @@
-# The parts of .ci/run and `make virtual` side by side, and each week the rest of `make full`.
+# The parts of .ci/run side by side, and each week the rest of `make full`.
 name: CI
 
 on:

@@ -83,7 +83,7 @@ rm -f /probe /etc/ssh/ssh_host_* /var/lib/dbus/machine-id
 def stock_image(proxy: str) -> Path:
     """The image, from the user's cache. Its machines download through the proxy of that URL."""
     inputs = (
-        (PACKAGES, _CLOUD, _FINISH),
+        Path(__file__).read_text(),
         packages.sources(SUITE),
         packages.apt_settings(),
         sorted(map(repr, _downloads(proxy))),

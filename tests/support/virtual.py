@@ -34,8 +34,8 @@ PASSWORD = "only-for-this-test"
 USER = "ubuntu"
 UP_SECONDS = 1800.0
 """For anything that boots machines, emulated, on two processors that do other work too."""
-FAILOVER_SECONDS = 240.0
-"""The stall limit, and what emulated machines take to vote, to promote and to be checked."""
+FAILOVER_SECONDS = 600.0
+"""The leader's lease, and what emulated machines take to vote, to promote and to be checked."""
 
 PATIENT = replace(WRITER, connect_timeout=20.0, pause=0.2)
 """A writer whose host has processors left for a machine that comes back, and who bears that an
