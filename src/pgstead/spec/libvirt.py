@@ -114,7 +114,8 @@ class LibvirtPlatform(Model):
         le=65536,
         description=(
             "Size of a separate data disk for etcd and PostgreSQL, in GiB. By default"
-            " there is none, and data is on the system disk."
+            " the machines of `cluster` get the sizes of their roles. Those of `modules` get"
+            " none: their data is on the system disk."
         ),
     )
     pool: Name = Field("default", description="The storage pool for volumes.")

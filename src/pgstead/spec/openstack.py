@@ -95,7 +95,8 @@ class OpenStackPlatform(Model):
         le=65536,
         description=(
             "Size of a separate data volume for etcd and PostgreSQL, in GiB. By default"
-            " there is none: data is on the system disk, and is deleted with it."
+            " the machines of `cluster` get the sizes of their roles. Those of `modules` get"
+            " none: their data is on the system disk, and is deleted with it."
         ),
     )
     volume_type: Line | None = Field(None, description="Volume type; by default the cloud's own.")
