@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import fcntl
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree as ET
 
 import libvirt
 
@@ -12,6 +14,7 @@ from pgstead.errors import PgsteadError
 from pgstead.image.cache import usual_image
 from pgstead.image.tools import require_rights, require_tools
 from pgstead.platforms.libvirt.drivers.lxc import fill
+from pgstead.waiting import wait
 from support import libvirt as daemons
 from support.libvirt import Libvirtd
 
@@ -51,6 +54,19 @@ def offered(daemon: Libvirtd, root: Path) -> str:
     connection.storagePoolCreateXML(xml)
     connection.close()
     return str(root)
+
+
+def cut_power(daemon: Libvirtd, domain: Any) -> None:
+    """End a container as a loss of power would: its peers hear nothing more, not even a reset.
+
+    libvirt's own `destroy` begins with SIGTERM, on which the servers say goodbye.
+    """
+    interface = ET.fromstring(domain.XMLDesc()).find("devices/interface/target").get("dev")
+    # A container's id is that of the process whose only child is its init.
+    script = 'ip link set "$0" down && kill -KILL $(cat /proc/$1/task/$1/children)'
+    daemon.inside(["sh", "-c", script, interface, str(domain.ID())])
+    with suppress(libvirt.libvirtError):  # a transient domain is gone once it has ended
+        wait(lambda: not domain.isActive(), deadline=60, what="the end of the container")
 
 
 def platform(daemon: Libvirtd, image: str) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from pgstead.waiting import wait
 from support.openstack.lab import Lab
 
 CIDR = "10.7.0.0/24"
+GATEWAY = "10.7.0.1"
 NAME = "lab"
 SECONDS = 60.0
 
@@ -67,10 +68,10 @@ def _remove(listed: Callable[[], Iterable[Any]], delete: Callable[[Any], object]
 
 
 @contextmanager
-def project_in(lab: Lab) -> Iterator[Project]:
+def project_in(lab: Lab, memory: int = 64) -> Iterator[Project]:
     """The project, furnished; at the end nothing may be left in it, and it is bare again."""
     admin, member = (lab.connect(name) for name in ("admin", "member"))
-    flavor = admin.compute.create_flavor(name=NAME, ram=64, vcpus=1, disk=1)
+    flavor = admin.compute.create_flavor(name=NAME, ram=memory, vcpus=1, disk=1)
     data = {"disk_format": "raw", "container_format": "bare", "data": b"\0" * 512}
     image = member.image.create_image(name=NAME, wait=True, **data)
     network = member.network.create_network(name=NAME)
