@@ -23,6 +23,9 @@ settings.register_profile("project", deadline=None, derandomize=True)
 """Each run tries the same examples. None is judged by its time, which depends on the load."""
 
 
+pytest.register_assert_rewrite("support.production", "support.production_steps")
+
+
 def pytest_configure() -> None:
     """Hear Ctrl-C, and have it heard by what the tests start.
 

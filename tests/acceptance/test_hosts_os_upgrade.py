@@ -20,6 +20,7 @@ from support.hosts.stacks import BARE, SPARE, editing, hosts_of, leader_and_host
 from support.hosts.systems import Options
 from support.production import (
     PAGE,
+    Hosts,
     Production,
     contents_at_rest,
     in_production,
@@ -57,8 +58,8 @@ JOIN pg_am ON pg_am.oid = relam WHERE amname = 'btree' AND relkind = 'i' AND rel
 def test_three_hosts_go_to_debian_13_and_postgresql_17_and_one_is_replaced(tmp_path: Path) -> None:
     with on_debian_12(tmp_path) as production:
         stack = production.stack
-        last = leader_and_host(production.lab, stack)[1]
-        first, second = (host for host in hosts_of(production.lab, stack) if host != last)
+        last = leader_and_host(production.platform.lab, stack)[1]
+        first, second = (host for host in hosts_of(production.platform.lab, stack) if host != last)
         follow(production, 1)
         follow(production, 2, first)
         assert_it_is_reported_and_serves_no_reads(production, first)
@@ -87,7 +88,7 @@ def on_debian_12(folder: Path) -> Iterator[Production]:
                 "debconf-set-selections", given="debconf debconf/frontend select Noninteractive"
             )
             allow_only(host, three)
-        with lab.inside(), in_production(folder, lab, document) as production:
+        with lab.inside(), in_production(folder, Hosts(lab), document) as production:
             with psycopg.connect(production.admin, dbname="texts", autocommit=True) as session:
                 session.execute("CREATE COLLATION IF NOT EXISTS \"en_US\" (locale = 'en_US.UTF-8')")
                 session.execute(WORDS)
@@ -129,13 +130,13 @@ def upgrade_postgresql(production: Production) -> None:
     with editing(production.stack) as document:
         document["cluster"]["postgres"] |= page_stack_file(OS_UPGRADE)["cluster"]["postgres"]
     follow(production, 5)
-    for host in hosts_of(production.lab, production.stack):
+    for host in hosts_of(production.platform.lab, production.stack):
         follow(production, 6, host)
         host.run("test", "-e", "/usr/lib/postgresql/15/bin/postgres", code=1)
 
 
 def replace_the_leaders_host(production: Production) -> None:
-    lab, stack = production.lab, production.stack
+    lab, stack = production.platform.lab, production.stack
     lost, spare = leader_and_host(lab, stack)[1], lab.hosts[SPARE]
     others = [host for host in hosts_of(lab, stack) if host != lost]
     lost.power_off()
@@ -159,7 +160,7 @@ def assert_all_is_well(production: Production, major: str) -> None:
     standbys = production.await_equal_members()
     production.assert_nothing_is_lost()
     assert production.stack.plan() == {}
-    for host in hosts_of(production.lab, production.stack):
+    for host in hosts_of(production.platform.lab, production.stack):
         assert host.run("cat", "/etc/debian_version").stdout.startswith("13.")
     wait(lambda: len(readers(production)) == 2, deadline=60, what="both standbys to serve reads")
     for database in ("app", "texts"):

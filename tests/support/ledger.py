@@ -50,8 +50,12 @@ class Ledger:
     @property
     def longest_gap(self) -> float:
         """The longest time in seconds between two acknowledged rows."""
+        return self.longest_gap_since(self._attempts[0].sent)
+
+    def longest_gap_since(self, moment: float) -> float:
+        """The longest of the gaps that ended after a moment of `time.monotonic`."""
         until = max(each.ended for each in self._attempts if each.acknowledged)
-        spans = gaps(self._attempts, self._attempts[0].sent, until)
+        spans = gaps(self._attempts, moment, until)
         return max(end - begin for begin, end in spans)
 
     @property

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import psycopg
 import pytest
@@ -20,10 +20,10 @@ from pgstead.waiting import wait
 from support import lived_in
 from support.agent_steps.alerts import alerts_to
 from support.hosts.lab import GATEWAY, PROXY, Lab
-from support.hosts.stacks import VIRTUAL_IP, hosts_of, own_sockets
+from support.hosts.stacks import VIRTUAL_IP, host_of, own_sockets
 from support.ledger import Ledger, writing
 from support.lived_in import Contents, contents, differences
-from support.s3 import WEED, Bucket, s3
+from support.s3 import WEED, s3
 from support.stack import Stack
 from support.webhook import Hook, webhook
 
@@ -32,7 +32,9 @@ Answer = TypeVar("Answer")
 PAGE = Path(__file__).parents[2] / "docs/production.md"
 
 EARLY, LATE = "/srv/early", "/srv/late"
-"""Folders for the lived-in database's tablespaces, on every host."""
+"""Folders for the lived-in database's tablespaces, on every member."""
+
+MEMBERS = ("postgres-1", "postgres-2", "postgres-3")
 
 
 def page_stack_file(page: Path = PAGE) -> dict[str, Any]:
@@ -73,16 +75,64 @@ def reconnecting(read: Callable[[], Answer]) -> Answer:
     )
 
 
+class Platform(Protocol):
+    """What differs between the platforms on which the stack runs.
+
+    The machines reach the bucket and the webhook at `gateway`. Commands need `environment`.
+    """
+
+    gateway: str
+    environment: dict[str, str]
+
+    def adapt(self, document: dict[str, Any]) -> None:
+        """Change the page's stack file, so that it describes machines of this lab."""
+
+    def run(self, stack: Stack, machine: str, *argv: str) -> None:
+        """Run a command as root."""
+
+    def power_off(self, stack: Stack, machine: str) -> None:
+        """Take the power away, without pgstead and without a shutdown."""
+
+    def power_on(self, stack: Stack, machine: str) -> None: ...
+
+
+class Hosts:
+    """The `Platform` of the page itself, for who is inside the lab."""
+
+    gateway = GATEWAY
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.environment = own_sockets(lab)
+
+    def adapt(self, document: dict[str, Any]) -> None:
+        platform = document["platform"]
+        platform["hosts"] = {name: self.lab.hosts[name].address for name in platform["hosts"]}
+        platform["http_proxy"] = PROXY
+        document["cluster"]["load_balancer"]["virtual_ip"] = VIRTUAL_IP
+
+    def run(self, stack: Stack, machine: str, *argv: str) -> None:
+        host_of(self.lab, stack, machine).run(*argv)
+
+    def power_off(self, stack: Stack, machine: str) -> None:
+        host_of(self.lab, stack, machine).power_off()
+
+    def power_on(self, stack: Stack, machine: str) -> None:
+        host = host_of(self.lab, stack, machine)
+        host.power_on()
+        host.wait_until_up()
+
+
 @dataclass
 class Production:
     """The running stack.
 
-    `ledger` writes through the virtual IP from the first test to the last. `expected` is what the
-    other databases must hold. `printed` is the output of the commands that set it up, by their
-    names, and `first_alerts` were sent meanwhile.
+    `ledger` writes through the load balancers from the first step to the last. `expected` is what
+    the other databases must hold. `printed` is the output of the commands that set it up, by
+    their names, and `first_alerts` were sent meanwhile.
     """
 
-    lab: Lab
+    platform: Platform
     stack: Stack
     hook: Hook
     admin: str
@@ -90,6 +140,11 @@ class Production:
     expected: Contents
     printed: dict[str, str]
     first_alerts: list[dict[str, str]]
+
+    @property
+    def cluster(self) -> dict[str, Any]:
+        """That key of the stack file."""
+        return yaml.safe_load(self.stack.file.read_text())["cluster"]
 
     def assert_nothing_is_lost(self) -> None:
         """Writes go on, every acknowledged row is there, and the lived-in database is unchanged."""
@@ -126,15 +181,19 @@ class Production:
 
 
 @contextmanager
-def in_production(folder: Path, lab: Lab, document: dict[str, Any]) -> Iterator[Production]:
-    """That stack with everything on, for who is inside the lab. Its servers end with the hosts."""
+def in_production(
+    folder: Path, platform: Platform, document: dict[str, Any]
+) -> Iterator[Production]:
+    """That stack with everything on. Its servers end with the lab."""
     if WEED is None:
         pytest.skip("weed (SeaweedFS) is not installed")
+    repository = document["backup"]["repository"]["s3"]
     with (
-        s3(folder / "s3", GATEWAY, document["backup"]["repository"]["s3"]["bucket"]) as bucket,
-        webhook(GATEWAY) as hook,
+        s3(folder / "s3", platform.gateway, repository["bucket"]) as bucket,
+        webhook(platform.gateway) as hook,
     ):
-        _move_into_lab(document, lab, bucket)
+        repository |= {key: bucket.settings[key] for key in ("endpoint", "ca_certificate")}
+        platform.adapt(document)
         _turn_everything_on(document)
         variables = {
             "S3_KEY": bucket.settings["key"],
@@ -142,36 +201,28 @@ def in_production(folder: Path, lab: Lab, document: dict[str, Any]) -> Iterator[
             **{f"ALERTS_{kind.upper()}": url for kind, url in alerts_to(hook).items()},
         }
         (folder / "home").mkdir()
-        environment = variables | own_sockets(lab)
+        environment = variables | platform.environment
         stack = Stack(folder, document["name"], environment=environment, deadline=900)
         stack.file.write_text(yaml.safe_dump(document, sort_keys=False))
         printed = {
             command: stack.run(command, *arguments, *(["--yes"] if command == "up" else [])).stdout
             for command, *arguments in page_commands(3)
         }
-        for host in hosts_of(lab, stack):
-            host.run("install", "-d", "-o", "postgres", "-g", "postgres", "-m", "700", EARLY, LATE)
+        install = ("install", "-d", "-o", "postgres", "-g", "postgres", "-m", "700", EARLY, LATE)
+        for member in MEMBERS:
+            platform.run(stack, member, *install)
         admin = stack.dsn("--admin", "--with-password")
         lived_in.before_backup(admin, tablespace=EARLY, slot=False)
         expected = contents_at_rest(admin)
         with writing(stack.dsn("--for", "libpq", "--with-password")) as ledger:
-            yield Production(lab, stack, hook, admin, ledger, expected, printed, list(hook.posted))
-
-
-def _move_into_lab(document: dict[str, Any], lab: Lab, bucket: Bucket) -> None:
-    platform = document["platform"]
-    platform["hosts"] = {name: lab.hosts[name].address for name in platform["hosts"]}
-    platform["http_proxy"] = PROXY
-    for key in ("endpoint", "ca_certificate"):
-        document["backup"]["repository"]["s3"][key] = bucket.settings[key]
+            yield Production(
+                platform, stack, hook, admin, ledger, expected, printed, list(hook.posted)
+            )
 
 
 def _turn_everything_on(document: dict[str, Any]) -> None:
     document["alerts"]["heartbeat"] = "${env:ALERTS_HEARTBEAT}"
-    document["cluster"]["load_balancer"] |= {
-        "virtual_ip": VIRTUAL_IP,
-        "pooler": {"mode": "transaction"},
-    }
+    document["cluster"]["load_balancer"]["pooler"] = {"mode": "transaction"}
     postgres = document["cluster"]["postgres"]
     postgres["roles"] = {"analyst": {}, "worker": {}, "stranger": {}}
     grants = {"analyst": "read", "worker": "write"}

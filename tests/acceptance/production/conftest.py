@@ -10,7 +10,7 @@ from pathlib import Path
 
 from support.hosts.fixtures import hosts
 from support.hosts.lab import THREE
-from support.production import Production, in_production, page_stack_file
+from support.production import Hosts, Production, in_production, page_stack_file
 from support.shared_cluster import shared_cluster
 
 
@@ -19,6 +19,6 @@ def production(folder: Path) -> Iterator[Production]:
     with (
         hosts(dict.fromkeys(THREE, "bookworm"), with_packages=THREE) as lab,
         lab.inside(),
-        in_production(folder, lab, page_stack_file()) as running,
+        in_production(folder, Hosts(lab), page_stack_file()) as running,
     ):
         yield running

@@ -1,0 +1,188 @@
+"""The steps in the life of the production stack. Every platform runs all of `STEPS`."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import psycopg
+import pytest
+
+from pgstead.waiting import wait
+from support import lived_in
+from support.agent_steps.commands import await_ready
+from support.backups import catalog
+from support.colleagues import a_colleague_needs_only_the_passphrase
+from support.production import (
+    LATE,
+    MEMBERS,
+    Hosts,
+    Production,
+    contents_at_rest,
+    page_commands,
+    reconnecting,
+)
+from support.stack import roles
+from support.strict_clients import unnoticed
+
+LONGEST_OUTAGE = 15.0
+"""Seconds without writes in a failover, beyond a `stall` that the stack file sets."""
+
+
+def the_pages_commands_end_with_fast_failover(production: Production) -> None:
+    assert list(production.printed) == ["doctor", "plan", "up", "status"]
+    assert "All members are healthy" in production.printed["status"]
+    await_ready(production.stack)  # an agent sees a moment later that `up` has ended
+    assert production.first_alerts == []
+    assert production.stack.plan() == {}
+    production.assert_nothing_is_lost()
+
+
+def status_and_timings_show_the_agents(production: Production) -> None:
+    stack = production.stack
+    await_ready(stack)
+    members = stack.status(code=0)["members"]
+    running = {each["machine"]: each["agent"]["running"] for each in members if each["agent"]}
+    assert running == dict.fromkeys(MEMBERS, True)
+    (timings,) = stack.json("timings")["clusters"]
+    faster, slower = (
+        next(case["seconds"] for case in timings[key] if case["fault"] == "leader-dead")
+        for key in ("with_agents", "worst_cases")
+    )
+    assert faster < slower
+
+
+def a_test_alert_comes_from_a_member(production: Production) -> None:
+    hook, earlier = production.hook, len(production.hook.posted)
+    (arguments,) = page_commands(7)
+    output = production.stack.run(*arguments).stdout
+    assert "the webhook has accepted a test message from postgres-" in output
+    assert "the heartbeat URL has accepted a call from postgres-" in output
+    assert (" on db" in output) == isinstance(production.platform, Hosts)
+    assert [message["alert"] for message in hook.posted[earlier:]].count("test") == 1
+    assert hook.called
+
+
+def timeline(production: Production) -> int:
+    """The timeline on which the cluster takes writes."""
+    with psycopg.connect(production.admin) as session:
+        (segment,) = session.execute("SELECT pg_walfile_name(pg_current_wal_lsn())").fetchone()
+    return int(segment[:8], 16)
+
+
+def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
+    """The leader loses its power, and nobody runs a command to mend that."""
+    stack, hook = production.stack, production.hook
+    await_ready(stack)
+    leader = stack.leader()
+    first_timeline, earlier = timeline(production), len(hook.posted)
+    deposed = f"deposed the leader {leader}"
+
+    def alerts() -> list[str]:
+        return [each["alert"] for each in hook.posted[earlier:] if deposed in each["text"]]
+
+    began = time.monotonic()
+    production.platform.power_off(stack, leader)
+    production.assert_nothing_is_lost()
+    outage = production.ledger.longest_gap_since(began)
+    assert reconnecting(lambda: timeline(production)) > first_timeline
+    wait(lambda: bool(alerts()), deadline=120, what="the alert", error=lambda: str(hook.posted))
+
+    production.platform.power_on(stack, leader)
+    production.await_equal_members()
+    status = stack.status(code=0)
+    assert roles(status)[leader] != "leader"
+    assert any(deposed in event["text"] for event in status["agent_events"])
+    assert alerts() == ["event"]
+    production.assert_nothing_is_lost()
+    assert outage < LONGEST_OUTAGE + production.cluster.get("timings", {}).get("stall", 0)
+
+
+def backup_label(standby: str) -> str:
+    """Where its data came from."""
+    with psycopg.connect(standby) as session:
+        return session.execute("SELECT pg_read_file('backup_label.old')").fetchone()[0]
+
+
+def a_restore_brings_back_all_before_the_moment_and_nothing_after(
+    production: Production,
+) -> None:
+    """A mistake is undone from the bucket, while the application keeps writing."""
+    stack, admin, ledger = production.stack, production.admin, production.ledger
+    stack.run("backup")
+    earlier = production.expected.durable
+    dropped = {key: value for key, value in earlier.items() if lived_in.DROPPED in key}
+    assert dropped
+    moment = lived_in.after_backup(admin, tablespace=LATE)  # the mistake: it drops a database
+    production.expected = contents_at_rest(admin)
+    production.expected.durable.update(dropped)
+    with psycopg.connect(admin, dbname=lived_in.DATABASE) as session:
+        session.execute("DELETE FROM late")
+    ledger.goes_on(rows=10)
+
+    began = time.monotonic()
+    stack.run("restore", "--to", moment.isoformat(), "--yes")
+
+    ledger.goes_on(rows=10)
+    ledger.expect_restore(moment, began)
+    standbys = production.await_equal_members()
+    rewound = ["pg_rewind" in backup_label(standby) for standby in standbys]
+    assert rewound == [True, True], "a standby was copied again"
+    assert not catalog(stack)["holes"]
+    assert stack.plan() == {}
+    production.assert_nothing_is_lost()
+
+
+def execute(dsn: str, statement: str) -> list[Any]:
+    with psycopg.connect(dsn, autocommit=True) as session:
+        cursor = session.execute(statement.encode())
+        return cursor.fetchall() if cursor.description else []
+
+
+def a_role_can_do_only_what_its_grants_say(production: Production) -> None:
+    owner, analyst, worker, stranger = (
+        production.stack.dsn(f"--role={role}", "--database=app", "--pooled", "--with-password")
+        for role in ("app", "analyst", "worker", "stranger")
+    )
+    virtual_ip = production.cluster["load_balancer"].get("virtual_ip")
+    assert (f"@{virtual_ip}:6432/" if virtual_ip else ":6432/") in analyst
+    execute(owner, "CREATE TABLE orders (id serial)")
+    execute(worker, "INSERT INTO orders DEFAULT VALUES")
+    for dsn, statement in (
+        (analyst, "INSERT INTO orders VALUES (2)"),
+        (analyst, "DELETE FROM orders"),
+        (worker, "TRUNCATE orders"),
+        (worker, "DROP TABLE orders"),
+        (worker, "CREATE TABLE own ()"),
+    ):
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            execute(dsn, statement)
+    with pytest.raises(psycopg.Error, match="permission denied for database"):
+        execute(stranger, "SELECT 1")
+    assert execute(analyst, "TABLE orders") == [(1,)]
+    production.assert_nothing_is_lost()
+
+
+def a_second_operator_with_an_empty_home_switches_over(production: Production) -> None:
+    """Somebody else takes over, with the stack file, its variables and the passphrase."""
+    first = production.stack
+    second = a_colleague_needs_only_the_passphrase(first)
+    del second.environment["PGSTEAD_PASSPHRASE"]  # it is needed only once on a computer
+    leader = second.leader()
+    with unnoticed(first):
+        second.run("switchover", "--yes")
+        second.becomes_whole(120)
+    assert first.leader() != leader
+    assert first.json("history") == second.json("history")
+    production.assert_nothing_is_lost()
+
+
+STEPS = (
+    the_pages_commands_end_with_fast_failover,
+    status_and_timings_show_the_agents,
+    a_test_alert_comes_from_a_member,
+    the_agents_fail_over_and_send_an_alert,
+    a_restore_brings_back_all_before_the_moment_and_nothing_after,
+    a_role_can_do_only_what_its_grants_say,
+    a_second_operator_with_an_empty_home_switches_over,
+)
