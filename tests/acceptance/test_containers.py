@@ -28,6 +28,7 @@ from pgstead.operations.status import sentinel_events
 from pgstead.platforms.guests.running_machine import RESULT
 from pgstead.waiting import wait
 from support import containers
+from support.backups import execute
 from support.colleagues import a_colleague_needs_only_the_passphrase, colleague, passphrase_of
 from support.ledger import Ledger, writing
 from support.libvirt import Libvirtd, libvirtd
@@ -60,7 +61,7 @@ def root() -> Path:
     return containers.unpacked()
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def daemon(root: Path) -> Iterator[Libvirtd]:
     with (
         libvirtd() as made,
@@ -69,9 +70,13 @@ def daemon(root: Path) -> Iterator[Libvirtd]:
         yield made
 
 
+@pytest.fixture(scope="module")
+def image(daemon: Libvirtd, root: Path) -> str:
+    return containers.offered(daemon, root)
+
+
 @pytest.fixture
-def stack(daemon: Libvirtd, root: Path, own_folder: Path) -> Iterator[Stack]:
-    image = containers.offered(daemon, root)
+def stack(daemon: Libvirtd, image: str, own_folder: Path) -> Iterator[Stack]:
     with stack_in(own_folder, "t-lxc", deadline=900) as made:
         write(made, daemon, image, etcd=1, postgres=2)
         made.up()
@@ -138,6 +143,35 @@ def test_a_cluster_of_containers_boots_changes_and_is_adopted(
     a_colleague_needs_only_the_passphrase(stack)
     parameters_change_by_reload_and_by_restart(stack)
     a_lost_state_is_rebuilt_from_what_the_domains_say(stack)
+
+
+@pytest.mark.guards_module("kvm-postgres-server")
+def test_a_standalone_server_takes_a_write_over_verified_tls(
+    daemon: Libvirtd, image: str, own_folder: Path
+) -> None:
+    server = {
+        "source": "postgres-server",
+        "name": "single",
+        "ca": "own",
+        "key_length": None,
+        "postgres_user": "owner",
+        "postgres_database": "shop",
+        "install_dependencies": False,
+        **containers.SIZE,
+    }
+    with stack_in(own_folder, "t-lxc", deadline=900) as stack:
+        stack.write(
+            platform=containers.platform(daemon, image),
+            certificate_authorities={"own": {}},
+            modules={"single": server},
+        )
+        stack.up()
+        dsn = stack.dsn()
+        assert "sslmode=verify-full" in dsn
+        write_login = "CREATE TABLE logins AS SELECT user || '@' || current_database()"
+        assert execute(dsn, write_login, "TABLE logins") == ["owner@shop"]
+        assert stack.plan() == {}
+    assert_nothing_left(daemon)
 
 
 @pytest.mark.exhaustive

@@ -11,6 +11,7 @@ import gzip
 import json
 import os
 import shutil
+import socket
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -39,7 +40,6 @@ from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.exhaustive,
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
     pytest.mark.timeout(1800),  # the image may have to be built first
 ]
@@ -92,12 +92,16 @@ def project(daemon: Libvirtd, openstack_lab: Lab, root: Path) -> Iterator[Projec
 
 @contextmanager
 def up(
-    project: Project, folder: Path, delivery: str, command: Sequence[str] | None = None
+    project: Project,
+    folder: Path,
+    delivery: str,
+    command: Sequence[str] | None = None,
+    **platform: Any,
 ) -> Iterator[Stack]:
     """One member of etcd, brought up and taken down by the command line."""
     told = {"OS_CLIENT_CONFIG_FILE": str(project.lab.clouds_file)}
     with stack_in(folder, "t-openstack-boot", environment=told) as stack:
-        stack.write(platform={**PLATFORM, "delivery": delivery}, **etcd())
+        stack.write(platform={**PLATFORM, "delivery": delivery, **platform}, **etcd())
         stack.run("up", "--yes", command=command)
         keep(stack, "etcd-1")
         yield stack
@@ -150,10 +154,11 @@ def assert_serves(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
+@pytest.mark.guards_module("openstack-etcd-server")
 def test_a_server_boots_from_its_config_drive_and_is_set_up_by_ssh(
     project: Project, own_folder: Path
 ) -> None:
-    with up(project, own_folder, "reach") as stack:
+    with up(project, own_folder, "reach", data_size=1) as stack:
         assert_serves(stack)
         guest = only_guest(project)
         assert "server.key" not in gzip.decompress(guest.user_data).decode()
@@ -161,6 +166,19 @@ def test_a_server_boots_from_its_config_drive_and_is_set_up_by_ssh(
         assert (told["datasource"].split()[0], told["errors"]) == ("DataSourceConfigDrive", [])
         assert as_owner(stack, guest, "systemctl", "--failed", "--no-legend") == ""
         assert as_owner(stack, guest, "hostname") == MEMBER
+        assert as_owner(stack, guest, "findmnt", "-no", "SOURCE", "/var/lib/etcd") in guest.volumes
+        assert ":2380 " in as_owner(stack, guest, "ss", "-ltn")
+        with pytest.raises(TimeoutError):  # the security group opens it to etcd's machines only
+            socket.create_connection((guest.address, 2380), timeout=1).close()
+
+
+@pytest.mark.exhaustive
+def test_a_server_is_shared_with_a_colleague_and_adopted(
+    project: Project, own_folder: Path
+) -> None:
+    with up(project, own_folder, "reach") as stack:
+        guest = only_guest(project)
+        as_owner(stack, guest, "true")  # writes the owner's key
         a_colleague_needs_only_the_passphrase(stack)
         lose(stack)
         enter_as_owner(stack, guest)
@@ -192,6 +210,7 @@ def enter_as_owner(stack: Stack, guest: Guest) -> None:
     stack.environment["PATH"] = f"{owner}:{os.environ['PATH']}"
 
 
+@pytest.mark.exhaustive
 def test_a_server_is_set_up_by_its_user_data_alone(project: Project, own_folder: Path) -> None:
     with up(project, own_folder, "user_data") as stack:
         assert_serves(stack)
@@ -199,6 +218,7 @@ def test_a_server_is_set_up_by_its_user_data_alone(project: Project, own_folder:
         assert "server.key" in gzip.decompress(guest.user_data).decode()
 
 
+@pytest.mark.exhaustive
 def test_a_server_finds_the_rest_of_its_files_in_its_metadata(
     project: Project, own_folder: Path
 ) -> None:
