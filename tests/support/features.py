@@ -25,7 +25,7 @@ FEATURES = {
     "backups": Feature(
         "backups, restores, and snapshots of etcd",
         "backup|restor(?:e|ing)|pgbackrest|archiv",
-        "test_(?:etcd_snapshots|stored_state|lifecycle)$",
+        "test_(?:etcd_snapshots|stored_state|lifecycle|production_guests)$",
     ),
     "certificates": Feature(
         "certificates, authorities, TLS and passwords",
