@@ -37,7 +37,7 @@ LONGEST_FIRST = (
     "acceptance/watched",
     "acceptance/test_backup_away",
     "acceptance/test_crash",
-    "acceptance/repairs",
+    "acceptance/expiry",
     "acceptance/test_restore_program",
     "acceptance/repositories",
     "acceptance/test_second_backup_repository",

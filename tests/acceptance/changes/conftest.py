@@ -1,4 +1,4 @@
-"""The cluster whose passwords, certificates and state are replaced while it serves."""
+"""The cluster that is changed by hand, stopped, and given new secrets and a new state."""
 
 from collections.abc import Iterator
 from pathlib import Path

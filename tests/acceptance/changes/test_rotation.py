@@ -15,7 +15,7 @@ from support.members import eventually, mains, members, serials
 from support.stack import Stack
 from support.stack_edits import edit
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data]
 
 NAMES = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd-patroni")
 

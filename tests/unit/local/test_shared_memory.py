@@ -1,4 +1,4 @@
-"""What a killed PostgreSQL left: a real one is killed in `acceptance/repairs/test_power.py`."""
+"""What a killed PostgreSQL left: a real one is killed in `acceptance/changes/test_power.py`."""
 
 import getpass
 import os

@@ -1,4 +1,4 @@
-"""The cluster that is changed by hand, stopped, killed and left alone for years."""
+"""The cluster that is left alone for years."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,7 +11,7 @@ from support.stack import SMALL, Stack, stack_in
 @shared_cluster(keep_changes=True)
 def stack(folder: Path) -> Iterator[Stack]:
     """Its authority is five years old, so that it can have signed certificates that expired."""
-    with stack_in(folder, "t-repairs") as made:
+    with stack_in(folder, "t-expiry") as made:
         made.write({**SMALL, "load_balancer": {"members": 1, "pooler": {}}})
         back_then.run(made, 5 * back_then.YEAR, back_then.authority)
         made.up()

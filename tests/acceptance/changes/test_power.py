@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 def stack(stack: Stack) -> Stack:
     """The shared cluster, with one row."""
     with psycopg.connect(stack.dsn()) as connection:
-        connection.execute("CREATE TABLE IF NOT EXISTS kept AS SELECT 42 AS id")
+        connection.execute("CREATE TABLE IF NOT EXISTS survivor AS SELECT 42 AS id")
     return stack
 
 
@@ -39,7 +39,7 @@ def session(stack: Stack, monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
 
 def row(stack: Stack) -> int:
     with psycopg.connect(stack.dsn()) as connection:
-        (found,) = connection.execute("SELECT id FROM kept").fetchall()
+        (found,) = connection.execute("SELECT id FROM survivor").fetchall()
         return int(found[0])
 
 
@@ -118,7 +118,7 @@ def test_one_machine_is_stopped_and_started(stack: Stack) -> None:
     assert stack.status()["whole"]
 
 
-@pytest.mark.exhaustive
+@pytest.mark.guards_data
 def test_a_stack_that_is_stopped_says_so_and_comes_back_with_its_data(stack: Stack) -> None:
     file = str(stack.file)
     stack.run("stop", file, "--yes")
