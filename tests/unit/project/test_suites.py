@@ -100,13 +100,16 @@ def test_no_list_allows_a_guard_to_be_skipped(
     run(pytester, project, "--listed-skips-only").assert_outcomes(passed=2, failed=1)
 
 
-def test_a_files_tests_share_a_worker(
+def test_a_files_tests_share_a_worker_which_measures_them(
     pytester: pytest.Pytester, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On several workers, each would start the file's cluster again."""
     monkeypatch.setenv("PYTHONPATH", str(project / "tests"))
-    done = run(pytester, project, "-v", "-n2", "tests")
+    done = run(pytester, project, "-v", "-n2", "-p", "support.processor_time", "tests")
     assert len(set(re.findall(r"\[(gw\d)\] .* PASSED", done.stdout.str()))) == 1
+    _, *rows = (pytester.path / "build/pytest.cpu.tsv").read_text().splitlines()
+    assert len(rows) == 3
+    assert sum(float(row.split()[0]) for row in rows) > 0
 
 
 SHARED = """
