@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from pgstead.modules.registry import KINDS
 from support.guards import Guard, left_out, printed_guards, selections_of_ci
 
 COLLECT = ("--collect-only", "-q", "-p", "support.suites", "-p", "support.guards")
@@ -54,6 +55,12 @@ def test_ci_runs_every_guard(project: Path, guards: list[Guard]) -> None:
     assert "export TEST_OPTIONS=--listed-skips-only\n" in script
     assert guards
     assert left_out(guards, selections_of_ci(script, makefile)) == set()
+
+
+def test_each_of_the_five_modules_has_a_guard(guards: list[Guard]) -> None:
+    modules = {kind for kind in KINDS if kind.startswith(("kvm-", "openstack-"))}
+    assert len(modules) == 5
+    assert {kind for guard in guards for kind in guard.modules} == modules
 
 
 def test_a_guard_that_is_left_out_is_named(pytester: pytest.Pytester, project: Path) -> None:
