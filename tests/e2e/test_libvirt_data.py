@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,7 +13,10 @@ pytest.importorskip("pycdlib")
 
 from pgstead.engine.resource import Data
 from pgstead.errors import Refused
+from pgstead.platforms.cloud_init.places import conventional
+from pgstead.platforms.cloud_init.script import LABEL, first_boot_script
 from pgstead.platforms.libvirt import data, volumes
+from support.formatting import prepare, run_on, tag
 from support.libvirt import why_not
 from support.libvirt_stack import LibvirtStack, run
 from support.machines import machine
@@ -96,6 +100,38 @@ def test_a_lost_volume_with_the_only_copy_is_not_made_anew(stack: LibvirtStack) 
     stack.records[ADDRESS] = replace(stack.records[ADDRESS], status="creating")
     with pytest.raises(Refused, match=r"the data disk of thing-1 .* is gone"):
         run(platform.create(resource, {}))
+
+
+def test_reused_space_is_cleared_once_even_after_an_interruption(
+    stack: LibvirtStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A raw file with an old file system stands for a new logical volume."""
+    create, disks = volumes.make, list[Path]()
+
+    def create_and_end(*arguments: Any) -> None:
+        disks.append(Path(create(*arguments).path))
+        run_on(disks[0], 'mkfs.ext4 -q -L former "$1"').check_returncode()
+        raise InterruptedError
+
+    def make_disks() -> None:
+        next(iter(stack.platform().create(stack.resource_of(machine()), {}))).run()
+
+    make_disks()  # the system's disk, while the pool is still a folder
+    (name,) = (name for name in stack.volumes() if "-data-" in name)
+    volumes.remove(*stack.platform().deployment.hosts, "default", name)
+    monkeypatch.setattr(volumes, "kind_of", lambda _: "logical")
+    monkeypatch.setattr(volumes, "make", create_and_end)
+    with pytest.raises(InterruptedError):
+        make_disks()
+    make_disks()
+    (disk,) = disks
+    prepare(disk, first_boot_script(conventional(machine()), ("data",))).check_returncode()
+    assert tag(disk, "LABEL") == LABEL
+    make_disks()  # no state says that it has data now
+    assert tag(disk, "LABEL") == LABEL
+    assert f"{name}{data.NEW}" not in stack.volumes()
+    monkeypatch.undo()
+    stack.up(machine())
 
 
 def test_an_image_that_was_uploaded_elsewhere_goes_too(stack: LibvirtStack) -> None:

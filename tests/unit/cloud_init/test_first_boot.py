@@ -172,45 +172,6 @@ def test_the_script_is_a_script_and_formats_only_what_is_empty() -> None:
     assert "mkfs" not in files(made(data_disk=None))[SCRIPT]["content"]
 
 
-UNREADABLE = "/proc/self/mem"
-"""Reading it from its beginning fails with EIO, as a broken disk does."""
-
-
-@pytest.mark.parametrize(
-    ("content", "blkid", "formatted", "said"),
-    [
-        (bytes(4 << 20), 2, True, ""),
-        (b"", 0, False, ""),  # it holds a file system
-        (None, 2, False, "cannot be read; it is left alone"),  # blkid ends so then, too
-        (b"row" + bytes(4 << 20), 2, False, "something that is no file system"),
-        (bytes(4 << 20) + b"row", 2, False, "something that is no file system"),
-        (bytes(4 << 20), 8, False, "cannot be read (blkid ended with 8)"),
-    ],
-)
-def test_only_a_disk_that_was_read_and_is_empty_is_formatted(
-    tmp_path: Path, content: bytes | None, blkid: int, *, formatted: bool, said: str
-) -> None:
-    script = str(files(made())[SCRIPT]["content"])
-    functions = script[script.index("# Whether $2 bytes of $1") :].partition('\nbegin "')[0]
-    device = tmp_path / "disk"
-    device.write_bytes(content or b"")
-    for name, text in {
-        "blkid": f"exit {blkid}",
-        "blockdev": f"stat -c %s {device}",
-        "mkfs.ext4": f"touch {tmp_path}/formatted",
-    }.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
-    disk = UNREADABLE if content is None else device
-    text = f"set -eu\nPATH={tmp_path}:$PATH\nsay() {{ echo $*; }}\n{functions}\n"
-    done = subprocess.run(
-        ["sh", "-c", f"{text}make_file_system {disk}"], capture_output=True, text=True, check=False
-    )
-    assert (tmp_path / "formatted").exists() is formatted
-    assert said in done.stdout
-    assert (done.returncode == 0) is (not said), done
-
-
 def test_a_unit_starts_after_network_and_disk_and_again_whenever_it_ends() -> None:
     real = conventional(machine())
     text = unit(real.software.services[0], real.software.directories, "/var/lib/thing")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pgstead import agent
 from pgstead.machine import Directory, File, Machine
@@ -24,6 +24,11 @@ NO_AUTOSTART = POLICY
 
 VOLATILE = "/etc/tmpfiles.d/00-pgstead.conf"
 """This file's name sorts first, so its lines override packages' own for the same folder."""
+
+SAMPLE_BYTES = 1 << 20
+SAMPLE_STARTS = tuple(group * (128 << 20) for group in (0, 1, 3, 9, 27, 81))
+"""Where a disk is read before it is formatted, besides its end. These block groups of ext4 begin
+with a copy of the superblock, which shows a file system whose beginning was destroyed."""
 
 LABEL = "pgstead-data"
 DONE = "pgstead: first boot is done"
@@ -59,6 +64,9 @@ def first_boot_script(
         done=DONE,
         failed=FAILED if setup.done is None else f"pgstead: the setup of {machine.name} failed",
         label=LABEL,
+        sample_bytes=SAMPLE_BYTES,
+        sample_starts=SAMPLE_STARTS,
+        disk_is_new=disk is not None and disk.volume_id is None,
         devices=[shlex.quote(f"/dev/disk/by-id/{one}") for one in data_ids] if disk else [],
         mount=shlex.quote(disk.mount) if disk and disk.mount else None,
         owner=shlex.quote(disk.owner) if disk else "root",
@@ -89,6 +97,13 @@ def first_boot_script(
         shared=None if setup.done is None else shlex.quote(setup.done),
         wheels=None if setup.wheels is None else shlex.quote(setup.wheels),
     )
+
+
+def with_used_disk(machine: Machine, volume: str) -> Machine:
+    """The machine, for a script that must not take its data volume for a new one."""
+    disk = machine.guest.data_disk
+    used = replace(disk, volume_id=volume) if disk else None
+    return replace(machine, guest=replace(machine.guest, data_disk=used))
 
 
 def release_check(oldest: Mapping[str, int] = releases.OLDEST) -> str:

@@ -3,6 +3,9 @@
 libvirt cannot rename volumes. Old data stays where it is, and a small volume beside it,
 `<name>.aside`, marks it; the machine's next data volume gets the next name: `<name>.2`, ...
 After the mark is deleted, the data is found again.
+
+A new volume of an LVM pool shows what its space held before, so pgstead clears it. Until that is
+done, `<name>.new` marks it, and no machine gets it.
 """
 
 from __future__ import annotations
@@ -11,15 +14,19 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from typing import Any
 
+from pgstead.platforms.cloud_init.script import SAMPLE_BYTES, SAMPLE_STARTS
 from pgstead.platforms.libvirt import folders, volumes
 from pgstead.platforms.libvirt.connection import Host, HostDown
 from pgstead.platforms.libvirt.deployment import Deployment
+from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
 
 MARK = ".aside"
+NEW = ".new"
 DATA = "data"
 WRITTEN = 1024 * 1024
 """Bytes: a volume that takes up less room holds no file system, which needs several times that."""
@@ -54,6 +61,29 @@ def _current(names: Collection[str], first: str) -> str:
     return next(name for name in each if f"{name}{MARK}" not in names)
 
 
+def find(host: Host, pool: str, name: str) -> volumes.Volume | None:
+    """A data volume that a machine can use; None if it is missing, or `make` was interrupted."""
+    volume = volumes.find(host, pool, name)
+    return None if f"{name}{NEW}" in _names(host, pool) else volume
+
+
+def make(host: Host, pool: str, name: str, size: int | None) -> volumes.Volume:
+    """Create a data volume that a first boot sees as empty, where `find` gave none."""
+    create = partial(driver_of(host).make, host, pool, name, size)
+    if volumes.kind_of(volumes.pool(host, pool)) != "logical":
+        return create()
+    mark = f"{name}{NEW}"
+    if mark not in _names(host, pool):
+        volumes.upload(host, pool, mark, f"{name} is new, and not cleared yet.\n".encode())
+    volume = volumes.find(host, pool, name) or create()
+    last = volume.capacity - SAMPLE_BYTES
+    for start in (*SAMPLE_STARTS, last):
+        if start <= last:
+            volumes.write(host, volume, start, bytes(SAMPLE_BYTES))
+    volumes.remove(host, pool, mark)
+    return volume
+
+
 def put_aside(deployment: Deployment, place: Mapping[str, Any]) -> None:
     """Mark a machine's data volume as old data, if it exists: no later machine uses it."""
     host = deployment.host(place)
@@ -73,7 +103,7 @@ def holds(deployment: Deployment, place: Mapping[str, Any]) -> bool:
     """Whether a machine's data volume exists and was written to; the machine may be gone."""
     host = deployment.host(place)
     where = own(host, place, DATA)
-    found = volumes.find(host, *where) if where else None
+    found = find(host, *where) if where else None
     if found is None:
         return False
     if found.format == folders.FORMAT:
@@ -94,7 +124,7 @@ def left(deployment: Deployment) -> Iterator[str]:
             here = [place for place in recorded if place["host"] == host.name]
             used = {own(host, place, DATA) for place in here}
             for where in _of_stack(deployment, host):
-                if where not in used and not where[1].endswith(MARK):
+                if where not in used and not where[1].endswith((MARK, NEW)):
                     yield prefix + "/".join(where)
 
 
@@ -106,7 +136,6 @@ def remove_all(deployment: Deployment, host: Host) -> None:
 
 def _of_stack(deployment: Deployment, host: Host) -> list[Place]:
     """Volumes that hold the stack's data, according to their names, in any active pool."""
-    wanted = re.compile(
-        rf".+{re.escape(deployment.naming.data_suffix)}(\.\d+)?({re.escape(MARK)})?"
-    )
+    marks = "|".join(map(re.escape, (MARK, NEW)))
+    wanted = re.compile(rf".+{re.escape(deployment.naming.data_suffix)}(\.\d+)?({marks})?")
     return [(pool, name) for pool, name in volumes.listed(host) if wanted.fullmatch(name)]

@@ -20,6 +20,10 @@ PERMISSION = (
     " and every image that is based on it into a storage pool"
 )
 RUNS = "see that libvirtd runs there and that `virsh -c URI uri` answers"
+OLD_SIGNATURE = (
+    "LVM found a deleted volume's remains, and this libvirt cannot tell it to go on: set"
+    " wipe_signatures_when_zeroing_new_lvs = 0 in /etc/lvm/lvm.conf on that host"
+)
 TOO_LARGE = "the host has too little memory: give the machine less, or use another host"
 DENIED = "become a member of the group libvirt on that host, or connect as root"
 
@@ -63,6 +67,7 @@ _WORDS = (
     ),
     (("failed to connect to",), RUNS),
     (("cannot recv data",), RUNS),
+    (("lvcreate", "signature"), OLD_SIGNATURE),
     (("no space left",), "free space in the storage pool: `virsh pool-info`, `virsh vol-list`"),
     (("cannot set up guest memory",), TOO_LARGE),
     (("cannot allocate memory",), TOO_LARGE),

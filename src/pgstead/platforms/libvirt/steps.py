@@ -19,6 +19,7 @@ from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Ste
 from pgstead.errors import NotReady, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.cloud_init.first_boot import FirstBoot
+from pgstead.platforms.cloud_init.script import with_used_disk
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.steps import (
     SoftwareUpdate,
@@ -189,12 +190,12 @@ class Making(_MachineSteps):
         if disk.volume_id is not None:
             return self._existing(disk)
         pool, name = self._own_volume(volumes_of_data.DATA)
-        found = volumes.find(self.host, pool, name)
+        found = volumes_of_data.find(self.host, pool, name)
         if found is not None:
             return found
         volume = f"the data disk of {self.machine.name} ({pool}/{name})"
         refuse_lost_data(self.resource, self.deployment.recorded(), volume)
-        return self.driver.make(self.host, pool, name, disk.size)
+        return volumes_of_data.make(self.host, pool, name, disk.size)
 
     # -- definition
 
@@ -237,8 +238,11 @@ class Making(_MachineSteps):
 
     def _first_boot(self) -> FirstBoot:
         nics = self.deployment.networked(self.machine, self.host)
+        machine, record = self.machine, self.deployment.recorded().get(self.resource.address)
+        if record is not None and attributes.DATA_DISK in record.values:
+            machine = with_used_disk(machine, DATA_SERIAL)
         return definition.first_boot_of(
-            self.deployment, self.host, self.machine, nics, bindings=self.bindings
+            self.deployment, self.host, machine, nics, bindings=self.bindings
         )
 
     def _seed_mark(self) -> str:

@@ -249,6 +249,12 @@ def make(host: Host, pool_name: str, name: str, size: int) -> Volume:
         return _volume(pool_name, there.createXML(_xml(name, size * GIB, kind), 0))
 
 
+def write(host: Host, volume: Volume, start: int, content: bytes) -> None:
+    """Overwrite a part of a raw volume."""
+    with explained(f"volume {volume.name}", host.name):
+        _send(host, volume.handle, io.BytesIO(content), len(content), start)
+
+
 def make_folder(host: Host, pool_name: str, name: str) -> Volume:
     """An empty folder."""
     there = pool(host, pool_name)
@@ -374,10 +380,10 @@ def _xml(name: str, size: int, kind: str | None, backing: str = "", mode: str = 
     )
 
 
-def _send(host: Host, handle: Any, content: IO[bytes], size: int) -> None:
+def _send(host: Host, handle: Any, content: IO[bytes], size: int, start: int = 0) -> None:
     stream = host.connection.newStream(0)
     try:
-        handle.upload(stream, 0, size, 0)
+        handle.upload(stream, start, size, 0)
         stream.sendAll(lambda _stream, count, source: source.read(count), content)
         stream.finish()
     except BaseException:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pgstead.engine.resource import Resource
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
+from pgstead.platforms.cloud_init.script import with_used_disk
 from pgstead.platforms.guests.steps import refuse_lost_data
 from pgstead.platforms.openstack import volumes
 from pgstead.platforms.openstack.deployment import Deployment
@@ -22,6 +23,11 @@ class Disks:
 
     system: Volume | None
     data: Volume | None
+
+    def applied_to(self, machine: Machine) -> Machine:
+        """The machine as it is set up with these volumes."""
+        data = self.data
+        return with_used_disk(machine, data.id) if data and data.holds_data else machine
 
     @property
     def data_ids(self) -> tuple[str, ...]:

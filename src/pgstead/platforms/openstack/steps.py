@@ -6,8 +6,9 @@ volumes are removed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -106,8 +107,9 @@ class SettingUp:
     def set_up(self) -> None:
         """Install and configure everything, once."""
         if not is_set_up(self.server):
-            found = self.disks.require()
-            lay_down(self._guest(), self.bindings, found.data_ids)
+            disks = self.disks.require()
+            resource = replace(self.resource, body=disks.applied_to(self.machine))
+            lay_down(self.deployment.guest(resource), self.bindings, disks.data_ids)
             self._note()
 
     def wait_ready(self) -> None:
@@ -203,10 +205,17 @@ class Making(SettingUp):
         if is_set_up(server):
             return False
         disks = None if server.status == servers.ERROR else self.disks.find()
-        if disks is None or server.about.get(BEGUN) != self._mark(self._user_data(disks)):
+        if disks is None or server.about.get(BEGUN) not in self._marks(disks):
             return True
         now = servers.settled(self.deployment, server)
         return now is None or now.status in (servers.BUILD, servers.ERROR)
+
+    def _marks(self, disks: Disks) -> Iterator[str]:
+        """The marks of a server with the wanted texts; its data volume may have been new then."""
+        yield self._mark(self._user_data(disks))
+        if disks.data is not None and disks.data.holds_data:
+            unused = replace(disks.data, holds_data=False)
+            yield self._mark(self._user_data(replace(disks, data=unused)))
 
     def make_server(self) -> None:
         """Request the server, unless there is one already."""
@@ -258,7 +267,8 @@ class Making(SettingUp):
         }
 
     def _user_data(self, disks: Disks) -> UserData:
-        return user_data.of_machine(self.deployment, self.machine, self.bindings, disks.data_ids)
+        machine = disks.applied_to(self.machine)
+        return user_data.of_machine(self.deployment, machine, self.bindings, disks.data_ids)
 
     def _mark(self, data: UserData) -> str:
         return user_data.mark(data, self.bindings)
