@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 POSTGRES_PORT = 5432
+PREVIEW_PORT = 5433
 READ_ONLY_PORT = 5433
 """Of a load balancer, for sessions that only read."""
 API_PORT = 4443

@@ -57,6 +57,8 @@ def test_a_cluster_lets_its_parts_and_its_users_in() -> None:
     assert found["load-balancer"] == {
         ssh,
         *(Wanted(port, network=OFFICE) for port in (5432, 4443, 8404)),
+        *(Wanted(5432, role=role) for role in ("etcd", "postgres", "load-balancer")),
+        Wanted(8404, role="postgres"),
     }
 
 

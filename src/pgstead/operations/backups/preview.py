@@ -19,6 +19,7 @@ from pgstead.clusters.backups.calls import LONGEST
 from pgstead.connection import Connection, Endpoint
 from pgstead.errors import PgsteadError
 from pgstead.machine import path
+from pgstead.membership import PREVIEW_PORT
 from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups.restore import (
     postgres_of,
@@ -34,7 +35,7 @@ from pgstead.platforms.local.files import write_file
 from pgstead.reach.base import as_user
 from pgstead.waiting import wait
 
-PORT = 5433
+PORT = PREVIEW_PORT
 """Where the copy listens, on the address of the server that it is beside."""
 
 NOTE = f"{NOTES}/preview"

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from pgstead.machine import Machine
-from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.membership import (
+    PREVIEW_PORT,
+    EtcdMember,
+    LoadBalancer,
+    PatroniMember,
+    StandaloneServer,
+)
 
 SSH = 22
 ETCD, POSTGRES, BALANCER = "etcd", "postgres", "load-balancer"
@@ -40,26 +46,43 @@ def cluster(machine: Machine) -> str | None:
 
 
 def rules(
-    machines: Iterable[Machine], networks: Iterable[str], *, ssh: bool
+    machines: Iterable[Machine],
+    networks: Iterable[str],
+    *,
+    ssh: bool,
+    ungrouped: Sequence[Machine] = (),
 ) -> Mapping[str, frozenset[Wanted]]:
     """What each role allows in: what its machines serve, and nothing else.
 
     `networks` are those of users and of pgstead itself; existing roles allow each other in
-    where needed. `ssh`: pgstead connects by ssh.
+    where needed. `ssh`: pgstead connects by ssh. `ungrouped` are the stack's machines that are
+    not in their role's group; like those of a second site, they are allowed by their addresses.
     """
-    known, allowed = list(machines), list(networks)
-    roles = {role(machine) for machine in known}
-    found: dict[str, set[Wanted]] = {one: set() for one in roles}
-    for machine in known:
-        mine = found[role(machine)]
-        for port, clients, public in served(machine):
-            mine.update(Wanted(port, role=one) for one in clients if one in roles)
-            mine.update(Wanted(port, network=one) for one in allowed if public)
-        if isinstance(machine.membership, EtcdMember) and _monitors(known):
-            mine.add(Wanted(machine.membership.client_port, role=BALANCER))
+    grouped, allowed = list(machines), list(networks)
+    by_role: dict[str, set[Wanted]] = {role(machine): set() for machine in grouped}
+    is_monitored = _monitors((*grouped, *ungrouped))
+    for machine in grouped:
+        wanted, member = by_role[role(machine)], machine.membership
+        ports = list(served(machine))
         if ssh:
-            mine.update(Wanted(SSH, network=one) for one in allowed)
-    return {one: frozenset(wanted) for one, wanted in found.items()}
+            ports.append((SSH, (), True))
+        if any(file.path.endswith("/pgbackrest.conf") for file in machine.software.files):
+            ports.append((PREVIEW_PORT, (), True))
+        if isinstance(member, EtcdMember) and is_monitored:
+            ports.append((member.client_port, (BALANCER,), False))
+        for port, clients, public in ports:
+            wanted.update(Wanted(port, role=client) for client in clients if client in by_role)
+            wanted.update(Wanted(port, network=network) for network in allowed if public)
+            addresses = (other.address for other in ungrouped if role(other) in clients)
+            wanted.update(_from_addresses(port, addresses))
+        if isinstance(member, PatroniMember) and member.other_site is not None:
+            wanted.update(_from_addresses(member.port, member.other_site.admitted))
+    return {name: frozenset(wanted) for name, wanted in by_role.items()}
+
+
+def _from_addresses(port: int, addresses: Iterable[str]) -> Iterator[Wanted]:
+    """The machines serve only IPv4."""
+    return (Wanted(port, network=f"{address}/32") for address in addresses if ":" not in address)
 
 
 def _monitors(machines: Iterable[Machine]) -> bool:
@@ -90,12 +113,8 @@ def _of_membership(machine: Machine) -> Iterator[tuple[int, tuple[str, ...], boo
     elif isinstance(one, StandaloneServer):
         yield from ((port, (), True) for port in (one.port, one.pooler_port) if port is not None)
     elif isinstance(one, LoadBalancer):
-        ports = (
-            one.port,
-            one.read_only_port,
-            one.api_port,
-            one.statistics_port,
-            one.metrics_port,
-            one.pooler_port,
-        )
-        yield from ((port, (), True) for port in ports if port is not None)
+        yield one.port, ROLES, True  # `pgstead-host status` tries it from every machine
+        of_agents = (one.statistics_port, one.pooler_port)
+        yield from ((port, (POSTGRES,), True) for port in of_agents if port is not None)
+        of_users = (one.read_only_port, one.api_port, one.metrics_port)
+        yield from ((port, (), True) for port in of_users if port is not None)

@@ -53,9 +53,11 @@ class Deployment:
     def wanted(self) -> Mapping[str, frozenset[Wanted]]:
         """What the stack's own security groups should allow in, by role."""
         with self.making:
-            own = [one for one in self.machines.values() if any(map(self._is_own, one.guest.nics))]
+            machines = list(self.machines.values())
+        own = [machine for machine in machines if any(map(self._is_own, machine.guest.nics))]
+        others = [machine for machine in machines if not all(map(self._is_own, machine.guest.nics))]
         ssh = self.settings.delivery == "reach"
-        return rules(own, self.settings.allowed_networks, ssh=ssh)
+        return rules(own, self.settings.allowed_networks, ssh=ssh, ungrouped=others)
 
     def _is_own(self, nic: Nic) -> bool:
         """Whether the interface is in a group that the stack creates."""
