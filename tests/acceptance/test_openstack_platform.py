@@ -15,6 +15,7 @@ from pgstead.engine.plan import Action
 from pgstead.engine.resource import Data
 from pgstead.errors import PgsteadError, PlatformError, Refused
 from pgstead.machine import Admin, Cloud, Disk, Machine, Nic, OnChange, Port
+from pgstead.platforms.cloud_init.script import SCRIPT
 from pgstead.platforms.guests.inside import GIB
 from support.dummy_guest import DummyGuest, cloud_configs
 from support.machines import SECRET, machine
@@ -120,6 +121,42 @@ def test_a_machine_keeps_its_data_when_it_is_made_anew(cloud: CloudProject) -> N
     finish(stack.platform().delete(stack.records.pop(MACHINE), data=Data.DELETE))
     assert cloud.project.left()["volumes"] == [volume.name], "nor does it go with the machine"
     stack.destroy()
+
+
+@pytest.fixture
+def deferring(cloud: CloudProject) -> Iterator[CloudProject]:
+    """A cloud that keeps deleted servers for an hour."""
+    file = cloud.lab.folder / "etc" / "nova.conf"
+    usual = file.read_text()
+
+    def restart_with(text: str) -> None:
+        cloud.lab.kill("nova")
+        file.write_text(text)
+        cloud.lab.start("nova")
+
+    restart_with(usual.replace("[DEFAULT]\n", "[DEFAULT]\nreclaim_instance_interval = 3600\n"))
+    yield cloud
+    restart_with(usual)
+
+
+def test_a_deferred_deletion_does_not_hold_the_data_volume(deferring: CloudProject) -> None:
+    stack, compute = deferring.stack(build_deadline=180), deferring.member.compute
+    stack.up(plain())
+    (volume,) = deferring.member.block_storage.volumes()
+    assert "noise=true" in inside(stack).files[SCRIPT][1]
+    stack.guests.clear()
+    wanted = plain(admin=Admin("someone"))
+    assert stack.up(wanted).action is Action.REPLACE
+    assert "noise=false" in inside(stack).files[SCRIPT][1], "the volume holds data now"
+
+    (server,) = compute.servers()
+    compute.delete_server(server)  # as a run does that is then interrupted
+    compute.wait_for_server(server, status="SOFT_DELETED", interval=0.3, wait=180)
+    assert stack.up(wanted).action is Action.CREATE
+    (guest,) = deferring.lab.guests.values()
+    assert list(guest.volumes.values()) == [volume.id]
+    stack.destroy()
+    assert (deferring.project.left(), deferring.lab.guests) == ({}, {})
 
 
 @pytest.mark.exhaustive

@@ -208,6 +208,7 @@ class OpenStackPlatform:
     def dispose(self, *, data: Data) -> tuple[Path, ...]:
         """Remove the stack's own groups; gives the remaining data volumes."""
         if data is Data.DELETE:
+            servers.finish_deletions(self.deployment)
             for volume in volumes.of_stack(self.deployment):
                 volumes.delete(self.deployment, volume)
         ports.dispose(self.deployment, data)

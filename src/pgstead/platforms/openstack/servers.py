@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -33,7 +34,11 @@ CERTAINLY_OFF = frozenset((OFF, "BUILD", "SHELVED", "SHELVED_OFFLOADED"))
 """Statuses of a server that certainly does not run; others, such as ERROR or MIGRATING, are
 unclear."""
 
-_GONE = ("DELETED", "SOFT_DELETED")
+_SOFT_DELETED = "SOFT_DELETED"
+"""With nova's `reclaim_instance_interval`, a deleted server is only switched off for that long. It
+keeps its ports and volumes."""
+
+_GONE = ("DELETED", _SOFT_DELETED)
 
 _STARTS = frozenset(
     (
@@ -113,12 +118,16 @@ def require(deployment: Deployment, machine: str) -> Server:
 
 def get(deployment: Deployment, server: Server) -> Server | None:
     """Read a server again from the cloud; None once it is gone."""
+    now = _read(deployment, server)
+    return None if now is None or now.status in _GONE else now
+
+
+def _read(deployment: Deployment, server: Server) -> Server | None:
     with explained(f"server {server.name}"):
         try:
-            found = _server(deployment.cloud.compute.get_server(server.id))
+            return _server(deployment.cloud.compute.get_server(server.id))
         except NotFoundException:
             return None
-    return None if found.status in _GONE else found
 
 
 def _is_own(deployment: Deployment, server: Server) -> bool:
@@ -302,11 +311,38 @@ def note(deployment: Deployment, server: Server, about: Mapping[str, str]) -> No
 
 def delete(deployment: Deployment, server: Server) -> None:
     """Delete it, and wait until it is gone: only then its ports and volumes are free."""
-    with explained(f"server {server.name}"):
-        deployment.cloud.compute.delete_server(server.id, ignore_missing=True)
-    _wait(
-        deployment, lambda: get(deployment, server) is None, f"the server {server.name} to be gone"
-    )
+    compute, is_forced = deployment.cloud.compute, False
+
+    def is_gone() -> bool:
+        nonlocal is_forced
+        now = _read(deployment, server)
+        if now is not None and now.status == _SOFT_DELETED and not is_forced:
+            what = f"the cloud defers the deletion of the server {server.name}; forceDelete"
+            with explained(what), suppress(NotFoundException):
+                compute.delete_server(server.id, force=True)
+            is_forced = True
+        return now is None or now.status == "DELETED"
+
+    if server.status != _SOFT_DELETED:
+        with explained(f"server {server.name}"):
+            compute.delete_server(server.id, ignore_missing=True)
+    _wait(deployment, is_gone, f"the server {server.name} to be gone")
+
+
+def finish_deletions(deployment: Deployment, machine: str | None = None) -> None:
+    """Delete for good the servers of a machine, or of all, whose deletion the cloud has deferred.
+
+    An interrupted run leaves such a server, and so does a deletion by hand. Nova lists it only
+    among the changes since some moment.
+    """
+    with explained("list of deleted servers"):
+        listed = deployment.cloud.compute.servers(
+            tags=deployment.naming.tag, status=_SOFT_DELETED, changes_since="2000-01-01T00:00:00Z"
+        )
+        deferred = [server for server in map(_server, listed) if server.status == _SOFT_DELETED]
+    for server in deferred:
+        if _is_own(deployment, server) and machine in (None, server.machine):
+            delete(deployment, server)
 
 
 def attach(deployment: Deployment, server: Server, volume: str) -> None:

@@ -198,6 +198,8 @@ class Making(SettingUp):
             self._server = None
             self.disks.remove_system()
         self.disks.request()
+        if not self._new:
+            servers.finish_deletions(self.deployment, self.name)
         self._ports = ports.ensure(self.deployment, self.machine, new=self._new)
 
     def _begins_anew(self, server: Server) -> bool:
@@ -429,6 +431,7 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
         server = servers.find(deployment, name)
         if server is not None:
             servers.delete(deployment, server)
+        servers.finish_deletions(deployment, name)
 
     rest = partial(_delete_rest, deployment, name, data)
     yield Step(f"stop {name}", stop, stops=EVERY_SERVICE)
