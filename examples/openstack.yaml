@@ -6,7 +6,7 @@ platform:
   # in clouds.yaml; without it, what the OS_* variables say
   cloud: production
   image: debian-12
-  flavor: m1.medium
+  flavor: m1.small
   network: internal
   # the members of each kind are spread over them
   availability_zones: [zone-1, zone-2, zone-3]
@@ -21,11 +21,11 @@ cluster:
     # version: 18
     # package_source: postgresql
     synchronous: {strict: true, node_count: 1}
-    machine: {flavor: m1.xlarge, data_size: 50, volume_type: ssd}
+    machine: {flavor: m1.large, data_size: 50, volume_type: ssd}
     allowed_networks: [10.20.0.0/16]
   etcd:
     members: 3
-    machine: {flavor: m1.small, volume_type: ssd}
+    machine: {volume_type: ssd}
   load_balancer:
     members: 2
   machines:

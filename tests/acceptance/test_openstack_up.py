@@ -11,11 +11,13 @@ import gzip
 import io
 import tarfile
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from pgstead.errors import Refused
 from support.dummy_guest import cloud_configs
 from support.macos import answer, on_macos
 from support.openstack.faults import Fault
@@ -85,11 +87,46 @@ def paths_in(user_data: str) -> Iterator[str]:
                 yield from (f"/{name}" for name in archive.getnames())
 
 
+@contextmanager
+def room_for(project: Project, machines: int) -> Iterator[None]:
+    """Give the project quotas that so many machines fill exactly."""
+    admin, owner = project.admin, project.member.current_project_id
+    nova = {"instances": 1, "cores": 1, "ram": project.flavor.ram, "server_group_members": 1}
+    services = (
+        (admin.compute, f"/os-quota-sets/{owner}", "quota_set", nova),
+        (
+            admin.block_storage,
+            f"/os-quota-sets/{owner}",
+            "quota_set",
+            {"volumes": 1, "gigabytes": 1},
+        ),
+        (admin.network, f"/quotas/{owner}", "quota", {"port": 1}),
+    )
+    with ExitStack() as restoring:
+        for service, path, root, of_one in services:
+            limits = {key: amount * machines for key, amount in of_one.items()}
+            service.put(path, json={root: limits}).raise_for_status()
+            restoring.callback(service.delete, path)
+        yield
+
+
 def test_a_stack_goes_up_is_seen_and_goes_without_a_trace(stack: Stack, project: Project) -> None:
     stack.write(**balancers(3))
-    with project.lab.watching() as first:
-        stack.up()
-    assert_whole(stack, project, 3)
+    with room_for(project, 2):
+        refusal = stack.run("up", str(stack.file), "--yes", code=Refused.exit_code).stderr
+    assert refusal.count("3 needed, 2 of 2 free") == 6, refusal
+    assert "memory in MiB: 192 needed, 128 of 128 free" in refusal
+    assert project.left() == {}
+    with room_for(project, 3):
+        with project.lab.watching() as first:
+            stack.up()
+        assert_whole(stack, project, 3)
+        stack.write(**balancers(4))
+        report = stack.run("doctor", str(stack.file), code=1).stdout
+    assert report.count("1 needed, 0 of 3 free") == 5, report
+    assert "4 needed, 3 of 3 free" in report
+    assert "security group" not in report, "what exists is not needed again"
+    stack.write(**balancers(3))
     for guest in project.lab.guests.values():
         assert "/etc/haproxy/haproxy.cfg" in paths_in(gzip.decompress(guest.user_data).decode())
     assert any(one.method == "POST" and "/servers" in one.path for one in first)

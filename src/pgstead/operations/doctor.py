@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from pgstead import programs
 from pgstead.computer import is_linux, require_linux, system_name
-from pgstead.errors import MissingSoftware, PgsteadError, SpecError
+from pgstead.errors import Interrupted, MissingSoftware, PgsteadError, SpecError, StateError
 from pgstead.platforms.finding import Finding, program_finding
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def doctor(
 
         stack = spec.load(file)
         _require_computer(stack)
-        purpose, look = stack.platform.kind, _of_stack(stack)
+        purpose, look = stack.platform.kind, _of_stack(stack, file)
     findings = look()
     if fix and is_linux() and any(one.package for one in findings if not one.ok):
         if purpose != "local" and os.geteuid() != 0:
@@ -74,10 +74,11 @@ def _require_computer(stack: Stack) -> None:
 Look = Callable[[], Sequence[Finding]]
 
 
-def _of_stack(stack: Stack) -> Look:
+def _of_stack(stack: Stack, file: Path) -> Look:
     """The check for a stack's platform. Raises `SpecError` for a platform that needs nothing."""
     checks: dict[str, Callable[[Stack], Sequence[Finding]]]
-    checks = {"hosts": _hosts, "libvirt": _libvirt, "openstack": _openstack, "local": _local}
+    openstack = partial(_openstack, of_machines=partial(_cloud_machines, file))
+    checks = {"hosts": _hosts, "libvirt": _libvirt, "openstack": openstack, "local": _local}
     if stack.platform.kind not in checks:
         raise SpecError(f"the platform {stack.platform.kind} needs nothing")
     return partial(checks[stack.platform.kind], stack)
@@ -138,7 +139,7 @@ def _libvirt(stack: Stack | None = None) -> Sequence[Finding]:
     return [*modules, *look(settings)]
 
 
-def _openstack(stack: Stack | None = None) -> Sequence[Finding]:
+def _openstack(stack: Stack | None = None, of_machines: Look | None = None) -> Sequence[Finding]:
     """Check the stack's cloud; without a stack, the one that the OS_* variables name."""
     from pgstead.spec.openstack import OpenStackPlatform as Settings  # noqa: PLC0415
 
@@ -149,7 +150,27 @@ def _openstack(stack: Stack | None = None) -> Sequence[Finding]:
 
     settings = stack.platform if stack else Settings()
     assert isinstance(settings, Settings)  # noqa: S101 - `kind` says so
-    return [module, *look(settings)]
+    return [module, *look(settings, of_machines=of_machines)]
+
+
+def _cloud_machines(file: Path) -> Sequence[Finding]:
+    """Whether the cloud has what each machine names, and room for those that do not exist yet."""
+    from pgstead.operations.session import open_session  # noqa: PLC0415 - start-up time
+    from pgstead.platforms.base import HasQuotas  # noqa: PLC0415
+
+    try:
+        with open_session(file) as session:
+            session.ownership.must_have_state()
+            platform = session.platform
+            return platform.quotas() if session.desired and isinstance(platform, HasQuotas) else ()
+    except StateError as error:  # the cloud lacks nothing that is known
+        return [
+            Finding("quotas", True, f"not checked: {error.message}", hint=error.hint, advice=True)
+        ]
+    except Interrupted:
+        raise
+    except PgsteadError as error:
+        return [Finding("machines", False, error.message, hint=error.hint)]
 
 
 def _module(name: str, package: str, extra: str = "libvirt") -> Finding:

@@ -32,7 +32,7 @@ from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
 from pgstead.operations.session import Session, archives
 from pgstead.operations.sites import differences, discovery, source
-from pgstead.platforms.base import ChecksNewMachines, CountsRequests, HasStackFolder
+from pgstead.platforms.base import ChecksNewMachines, CountsRequests, HasQuotas, HasStackFolder
 from pgstead.platforms.guests import roles
 from pgstead.spec.nearest import suggestion
 
@@ -85,6 +85,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     _check_rollback(session, made)
     if session.platform.has_servers and not made.refused:
         if made.pending:
+            _check_quotas(session, made)
             _check_software(session, made)
         check_by_trial(session, made)
     if made.renewed:
@@ -138,6 +139,22 @@ def _check_certificates(session: Session, plan: Plan) -> None:
             strict = session.facts.verifies_strictly()
             if problem := rejected_certificate(session.machine(name), strict=strict):
                 raise SpecError(problem, hint=_GOOD_AUTHORITY)
+
+
+def _check_quotas(session: Session, plan: Plan) -> None:
+    """Raise `Refused` if the platform has no room for the machines that the plan changes."""
+    platform = session.platform
+    if not isinstance(platform, HasQuotas) or all(
+        change.kind != MACHINE for change in plan.pending
+    ):
+        return
+    quotas = platform.quotas()
+    if exceeded := [quota for quota in quotas if not quota.ok]:
+        lines = "".join(f"\n  {quota.name}: {quota.found}" for quota in exceeded)
+        raise Refused(f"the stack does not fit the project's quotas:{lines}", hint=exceeded[0].hint)
+    for quota in quotas:
+        if quota.advice:
+            session.warn(f"{quota.found}: {quota.hint}")
 
 
 def _check_software(session: Session, plan: Plan) -> None:

@@ -13,6 +13,7 @@ from pgstead.engine.resource import Data, Observed, Recorded, Resource, Steps
 from pgstead.machine import Capacity, Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.faults import Breaking
+from pgstead.platforms.finding import Finding
 from pgstead.reach.base import Reach
 
 Digest = Callable[[str], str]
@@ -95,6 +96,14 @@ class CountsRequests(Protocol):
     @property
     def requests(self) -> int:
         """How many requests it has sent so far."""
+
+
+@runtime_checkable
+class HasQuotas(Protocol):
+    """A platform that limits how much its users may create."""
+
+    def quotas(self) -> tuple[Finding, ...]:
+        """Whether there is room for what does not exist yet of the machines of `resources_of`."""
 
 
 @runtime_checkable

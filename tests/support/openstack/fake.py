@@ -51,10 +51,13 @@ class FakeCloud:
 
     def __init__(self, *ports: port.Port) -> None:
         self.current_project_id = "project"
-        self.compute = proxy(Compute, "flavors", "keypairs", "servers", "get_limits")
-        self.network = proxy(Network, "networks", "subnets", "ports", "security_groups")
+        self.compute = proxy(
+            Compute, "flavors", "keypairs", "servers", "server_groups", "get_limits", "get"
+        )
+        self.network = proxy(Network, "networks", "subnets", "ports", "security_groups", "get")
         self.image = proxy(Images, "find_image", "images")
-        self.block_storage = proxy(BlockStorage, "volumes")
+        self.block_storage = proxy(BlockStorage, "volumes", "get")
+        self.set_quotas()
         self.compute.flavors.return_value = [
             flavor.Flavor(id="f1", name="small", ram=2048, vcpus=1, disk=10),
             flavor.Flavor(id="f2", name="large", ram=16384, vcpus=8, disk=80),
@@ -80,6 +83,13 @@ class FakeCloud:
         ]
         self.image.find_image.side_effect = self._image
         self.image.images.return_value = [image.Image(id="i", name="debian")]
+
+    def set_quotas(self, used: int = 0, **limits: int) -> None:
+        """Have each service show these quotas, by its own names for them."""
+        shown = {key: {"limit": limit, "in_use": used} for key, limit in limits.items()}
+        answer = mock.Mock(status_code=200, json=lambda: {"quota_set": shown, "quota": shown})
+        for service in (self.compute, self.network, self.block_storage):
+            service.get.return_value = answer
 
     @property
     def requests(self) -> int:

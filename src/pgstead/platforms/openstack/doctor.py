@@ -2,26 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
 from pgstead import programs
 from pgstead.errors import PgsteadError
 from pgstead.platforms.finding import Finding, program_finding
+from pgstead.platforms.openstack import quotas
 from pgstead.platforms.openstack.catalog import Catalog
 from pgstead.platforms.openstack.connection import Cloud, Connect
 from pgstead.platforms.openstack.errors import CREDENTIALS, explained
 from pgstead.spec.openstack import OpenStackPlatform as Settings
 
-SERVERS = 7
-"""The smallest whole cluster: three servers for etcd, three for PostgreSQL, one load balancer."""
-
-UNLIMITED = -1
+SERVERS = 8
+"""Those of the file that `pgstead init` writes."""
 
 
-def doctor(settings: Settings, connect: Connect | None = None) -> list[Finding]:
-    """Everything that machines in that cloud need, including what is fine."""
+def doctor(
+    settings: Settings,
+    connect: Connect | None = None,
+    *,
+    of_machines: Callable[[], Iterable[Finding]] | None = None,
+) -> list[Finding]:
+    """Everything that machines in that cloud need, including what is fine.
+
+    `of_machines` checks a stack's machines and their quotas, once all else is there.
+    """
     cloud = Cloud(settings, connect)
     try:
         found: list[Finding] = []
@@ -31,7 +38,10 @@ def doctor(settings: Settings, connect: Connect | None = None) -> list[Finding]:
         found += services
         if all(one.ok for one in services):
             found += _named(settings, Catalog(cloud))
-            found += _quotas(cloud)
+            if of_machines is None:
+                found += quotas.findings(cloud, {quotas.SERVERS: SERVERS})
+            elif all(one.ok for one in found):
+                found += of_machines()
         return found
     finally:
         cloud.close()
@@ -84,26 +94,3 @@ def _named(settings: Settings, catalog: Catalog) -> Iterator[Finding]:
         looks[f"security group {group}"] = partial(catalog.security_group, group)
     for name, look in looks.items():
         yield _tried(name, f"look for the {name}", look)
-
-
-def _quotas(cloud: Cloud) -> Iterator[Finding]:
-    """Whether the project's quotas have room for a whole cluster."""
-    try:
-        with explained("quotas"):
-            limits = cloud.compute.get_limits().absolute
-    except PgsteadError as error:
-        yield Finding("quota of servers", False, error.message, hint=error.hint)
-        return
-    most, used = int(limits.instances or UNLIMITED), int(limits.instances_used or 0)
-    if most == UNLIMITED:
-        yield Finding("quota of servers", True, "unlimited")
-        return
-    left = most - used
-    yield Finding(
-        "quota of servers",
-        left >= SERVERS,
-        f"{left} more of {most}",
-        hint=None
-        if left >= SERVERS
-        else f"a complete cluster needs {SERVERS}: ask the cloud's operators for a higher quota",
-    )

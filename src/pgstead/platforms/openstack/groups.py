@@ -166,15 +166,22 @@ def _digest(groups: list[list[str]], rules: Any) -> str:
 # -- server groups
 
 
+def own_server_group(deployment: Deployment, machine: Machine) -> str | None:
+    """The name of the server group that the stack creates for the machine's cluster, if any."""
+    name, is_given = cluster(machine), machine.guest.cloud.server_group is not None
+    if name is None or is_given or deployment.settings.server_group == "none":
+        return None
+    return deployment.naming.group(name)
+
+
 def server_group(deployment: Deployment, machine: Machine) -> str | None:
     """The id of the server group of the machine's cluster; created if missing."""
     given = machine.guest.cloud.server_group
     if given is not None:
         return deployment.catalog.server_group(given).id
-    name, policy = cluster(machine), deployment.settings.server_group
-    if name is None or policy == "none":
+    title, policy = own_server_group(deployment, machine), deployment.settings.server_group
+    if title is None:
         return None
-    title = deployment.naming.group(name)
     with deployment.making:
         found = deployment.catalog.find_server_group(title)
         if found is not None:

@@ -13,6 +13,7 @@ from pgstead.errors import PlatformError, Refused
 from pgstead.machine import Capacity, Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
+from pgstead.platforms.finding import Finding
 from pgstead.platforms.guests.attributes import KIND, SOFTWARE
 from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.inside import missing_disk
@@ -26,6 +27,7 @@ from pgstead.platforms.openstack import (
     addresses,
     groups,
     ports,
+    quotas,
     resources,
     servers,
     user_data,
@@ -148,6 +150,11 @@ class OpenStackPlatform:
             wanted.append(resources.resource(machine, deployment, digest, zone, made))
             _check_replacement(deployment, wanted[-1], made)
         return tuple(wanted)
+
+    def quotas(self) -> tuple[Finding, ...]:
+        """A finding for the quota of servers, and for each other that the stack needs more of."""
+        needed = {quotas.SERVERS: 0, **quotas.needs(self.deployment)}
+        return tuple(quotas.findings(self.deployment.cloud, needed))
 
     def shown(
         self, machines: Iterable[Machine], digest: Digest, *, secrets: bool
