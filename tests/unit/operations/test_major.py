@@ -98,3 +98,11 @@ def test_deleted_data_leaves_a_choice_and_its_backups_the_default(
     file.write_text(STACK.format(2, version) + backup)
     assert not plan(file).refused
     assert versions(file) == [runs, runs]
+
+
+@pytest.mark.parametrize(("version", "count"), [(18, 0), (19, 1)])
+def test_an_untested_version_gets_one_warning(tmp_path: Path, version: int, count: int) -> None:
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK.format(2, f", version: {version}"))
+    with open_session(file) as session:
+        assert "".join(session.warnings).count("not tested with PostgreSQL") == count

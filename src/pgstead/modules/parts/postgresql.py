@@ -18,6 +18,7 @@ from pgstead.modules.base import Context
 from pgstead.modules.parts.scripts import DONE, FOLDER, call, folders, script, step
 from pgstead.modules.parts.software import combine
 from pgstead.spec.machines import PackageSource
+from pgstead.spec.parameters.known import VERSIONS
 from pgstead.spec.postgresql_mirror import PostgresqlMirror
 
 _SCRIPT = "install-from-postgresql"
@@ -52,6 +53,18 @@ class Major:
     runs: str | None
     refused: tuple[str, ...] = ()
     next: str | None = None
+
+    @property
+    def cautions(self) -> tuple[str, ...]:
+        """The warning for a version that is newer than any that pgstead knows."""
+        version = self.next or self.runs or ""
+        if not version.isdecimal() or int(version) <= VERSIONS[-1]:
+            return ()
+        warning = (
+            f"pgstead was not tested with PostgreSQL {version}, and treats it as {VERSIONS[-1]}:"
+            " try a failover and a restore before you rely on it."
+        )
+        return (warning,)
 
     @property
     def package(self) -> Package:

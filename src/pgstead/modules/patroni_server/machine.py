@@ -182,7 +182,11 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         address=address,
         software=software,
         membership=_membership(variables, context, address, tls),
-        warnings=(*cautions(variables, context), *venv_cautions(venv, variables.patroni_version)),
+        warnings=(
+            *cautions(variables, context),
+            *major.cautions,
+            *venv_cautions(venv, variables.patroni_version),
+        ),
         guest=guest(
             variables,
             context,

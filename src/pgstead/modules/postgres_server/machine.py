@@ -70,7 +70,7 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
         address=address,
         software=software,
         membership=_membership(variables, context, address, pair, contained=contained),
-        warnings=cautions(variables, context),
+        warnings=(*cautions(variables, context), *major.cautions),
         guest=guest(variables, context, address, data=Disk("data", mount=HOME, owner="postgres")),
         postgresql=None if contained else major.runs,
         next_postgresql=None if contained else major.next,

@@ -51,10 +51,14 @@ SELECT current_setting('wal_level'),
   current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
   current_setting('max_slot_wal_keep_size', true)"""
 
-_WORKERS = """
-SELECT least(current_setting('max_logical_replication_workers')::int,
-    current_setting('max_worker_processes')::int - 1, current_setting('max_replication_slots')::int)
-  - (SELECT count(*) FROM pg_subscription)"""
+_TOO_LOW = """
+SELECT format('%s to %s', name, needed)
+FROM (VALUES ('max_logical_replication_workers', 0), ('max_worker_processes', 1), ('{origins}', 0))
+    AS limits (name, launcher),
+  LATERAL (SELECT count(*) + {databases} + launcher FROM pg_subscription) AS wanted (needed)
+WHERE current_setting(name)::int < needed ORDER BY name"""
+
+_LIMITS_ORIGINS_APART = 18
 
 _LEFT_BEHIND = f"""{OWN}
 SELECT ARRAY(SELECT subname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
@@ -223,10 +227,10 @@ def _cannot_replicate(ends: Ends, server: Database, chosen: list[Moving], checke
         return f"it needs {needed} free ones of max_replication_slots and of max_wal_senders"
     if refusal := replication.refusal(ends.source, chosen[0].source):
         return refusal
-    if ends.here.value(_WORKERS) < len(chosen):
+    if too_low := ends.here.column(low_limits_query(ends.here.major, len(chosen))):
         checked.problems.append(
-            f"to follow {len(chosen)} databases, raise max_logical_replication_workers,"
-            " max_worker_processes and max_replication_slots in the stack's `parameters`"
+            f"to follow {len(chosen)} databases, raise {', '.join(too_low)} or more in the"
+            " stack's `parameters`"
         )
     if limit in (None, "-1"):
         checked.notes.append(
@@ -234,6 +238,13 @@ def _cannot_replicate(ends: Ends, server: Database, chosen: list[Moving], checke
             " of that, and max_slot_wal_keep_size there (since PostgreSQL 13) prevents it"
         )
     return ""
+
+
+def low_limits_query(major: int, databases: int) -> str:
+    """The target's settings that are too low: each subscription has a worker and an origin."""
+    is_apart = major >= _LIMITS_ORIGINS_APART
+    origins = "max_active_replication_origins" if is_apart else "max_replication_slots"
+    return _TOO_LOW.format(origins=origins, databases=databases)
 
 
 def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checked) -> None:
