@@ -207,7 +207,7 @@ class Making(SettingUp):
         if is_set_up(server):
             return False
         disks = None if server.status == servers.ERROR else self.disks.find()
-        if disks is None or server.about.get(BEGUN) not in self._marks(disks):
+        if disks is None or server.about.get(BEGUN, "") not in self._marks(disks):
             return True
         now = servers.settled(self.deployment, server)
         return now is None or now.status in (servers.BUILD, servers.ERROR)
