@@ -46,6 +46,7 @@ def test_wait_events_are_spelled_as_in_the_server(major: int) -> None:
     ("major", "origins"), [(17, "max_replication_slots"), (18, "max_active_replication_origins")]
 )
 def test_an_import_names_the_limit_of_origins(own_folder: Path, major: int, origins: str) -> None:
+    own_folder.chmod(0o755)
     with source(own_folder, PROGRAMS[major], "max_logical_replication_workers = 11") as server:
         advice = sql(server.uri(), f"SELECT ARRAY({low_limits_query(major, 11)})", "postgres")
         assert advice == [f"{origins} to 11", "max_worker_processes to 12"]

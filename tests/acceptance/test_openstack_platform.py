@@ -144,12 +144,11 @@ def test_a_deferred_deletion_does_not_hold_the_data_volume(deferring: CloudProje
     stack.up(plain())
     (volume,) = deferring.member.block_storage.volumes()
     assert "noise=true" in inside(stack).files[SCRIPT][1]
-    stack.guests.clear()
     wanted = plain(admin=Admin("someone"))
     assert stack.up(wanted).action is Action.REPLACE
-    assert "noise=false" in inside(stack).files[SCRIPT][1], "the volume holds data now"
-
     (server,) = compute.servers()
+    assert "noise=false" in stack.guests[server.id].files[SCRIPT][1], "the volume holds data now"
+
     compute.delete_server(server)  # as a run does that is then interrupted
     compute.wait_for_server(server, status="SOFT_DELETED", interval=0.3, wait=180)
     assert stack.up(wanted).action is Action.CREATE
