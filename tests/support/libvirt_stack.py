@@ -96,7 +96,8 @@ class LibvirtStack:
         if change.action is Action.REFUSE:
             return "refuse"
         if change.action is Action.CREATE:
-            self.records[resource.address] = record
+            before = change.recorded.values if change.recorded else {}  # as the engine records it
+            self.records[resource.address] = replace(record, values=before)
             run(platform.create(resource, {"state": "existing"}))
         if change.action is Action.UPDATE:
             run(platform.update(resource, change.changed))
