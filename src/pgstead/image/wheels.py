@@ -6,10 +6,14 @@ import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
+from pgstead.agent.patroni.venv_packages import LOCKED_FROM
 from pgstead.errors import CommandFailed, MissingSoftware, PlatformError
 from pgstead.image.recipe import Recipe
 from pgstead.image.sources import ARCHITECTURE
+from pgstead.modules.parts.software import numbers
+from pgstead.modules.patroni_server.release import lock_of
 from pgstead.run import run, tail
 
 SECONDS = 600.0
@@ -35,6 +39,13 @@ def fetch_wheels(
     Python has no pip, `PlatformError` if something cannot be fetched.
     """
     pip = _pip()
+    if not recipe.lock and numbers(python) >= LOCKED_FROM and (lock := lock_of(recipe.patroni)):
+        names = tuple(f"{requirement.partition('<')[0]}==" for requirement in SOURCE_ONLY)
+        sources = [line for line in lock.splitlines() if line.startswith(names)]
+        wheels = [line for line in lock.splitlines() if line not in sources]
+        _run_with_hashes([*pip, "wheel", "--use-pep517", "--wheel-dir", str(folder)], sources)
+        _run_with_hashes([*pip, *downloaded(python, architecture), "--dest", str(folder)], wheels)
+        return
     asked = requirements(recipe)
     _run([*pip, *built_here(recipe), "--wheel-dir", str(folder)])
     places = ("--find-links", str(folder), "--dest", str(folder))
@@ -81,6 +92,12 @@ def _pip() -> list[str]:
             hint=f"{sys.executable} -m ensurepip, or install pgstead into a venv that has pip",
         )
     return [*words, "--disable-pip-version-check", "--no-input"]
+
+
+def _run_with_hashes(argv: list[str], locked: list[str]) -> None:
+    with NamedTemporaryFile("w") as file:
+        print(*locked, sep="\n", file=file, flush=True)
+        _run([*argv, "--no-deps", "--require-hashes", "--requirement", file.name])
 
 
 def _run(words: list[str]) -> None:
