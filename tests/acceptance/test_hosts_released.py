@@ -1,14 +1,19 @@
-"""A stack that release 0.3.0 runs on three hosts moves to today's agent while it serves."""
+"""A stack that an earlier release runs on three hosts moves to today's agent while it serves."""
 
 from __future__ import annotations
 
 import re
+import socket
+from contextlib import ExitStack
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from pgstead import agent
 from pgstead.agent.files.package_folder import version_of
+from pgstead.membership import API_PORT
+from pgstead.modules.patroni_server.release import TESTED, lock_of, requirement
 from pgstead.operations.agents import GUARD_OFFER
 from support.agent_steps.alerts import alerts_to
 from support.agent_steps.commands import await_ready
@@ -125,5 +130,49 @@ def test_a_leader_is_replaced_while_the_guard_is_half_installed(own_folder: Path
             assert stack.plan() == {}
             for host in lab.hosts.values():
                 assert "lost_slots.py" not in shell(host, f"ls {PROGRAMS}")
+            ledger.goes_on()
+            assert ledger.lost() == ()
+
+
+def test_a_stack_of_0_4_0_outlives_silent_apis_and_gets_the_new_patroni(own_folder: Path) -> None:
+    old = released_command(own_folder, "85d1c211")
+    if old is None:
+        pytest.skip("this needs the project's history")
+    with hosts(THREE, with_packages=THREE) as lab, lab.inside():
+        (own_folder / "home").mkdir()
+        stack = Stack(own_folder, "shop", environment=own_sockets(lab), deadline=1800)
+        stack.write({"timings": LONG_STALL}, platform=platform(lab, *THREE))
+        stack.run("up", "--yes", command=old)
+        servers = {name: postmaster(host) for name, host in lab.hosts.items()}
+        dsn = stack.dsn("--for", "libpq", "--with-password")
+
+        def idle_clients() -> ExitStack:
+            opened = ExitStack()
+            for host in [*lab.hosts.values()] * 10:
+                opened.enter_context(socket.create_connection((host.address, API_PORT), 60))
+            return opened
+
+        with writing(dsn) as ledger:
+            applied = stack.run("up", "--yes")
+            assert "has Patroni 4.1.5" in applied.stdout + applied.stderr
+            assert {name: postmaster(host) for name, host in lab.hosts.items()} == servers
+            with idle_clients(), psycopg.connect(dsn) as session:
+                session.execute("SELECT pg_sleep(40), txid_current()")  # two leases
+                ledger.goes_on()
+            assert ledger.errors == []
+            logged = shell(lab.hosts["db1"], "journalctl -u '*_haproxy.service'")
+            assert "keeping the sessions of" in logged
+
+            stack.becomes_whole(300)
+            stack.run("upgrade", "--packages", "--yes")
+            locked = {line.split()[0] for line in lock_of(requirement(TESTED)).splitlines()}
+            for host in lab.hosts.values():
+                pip = "/var/lib/pgstead/shop/postgres-*/opt/patroni/newest/bin/pip"
+                installed = shell(host, f"{pip} freeze --all").lower().replace("_", "-")
+                assert locked <= set(installed.split())
+            with idle_clients():
+                stack.becomes_whole(300)
+                planned = stack.run("plan")
+            assert "has Patroni" not in planned.stdout + planned.stderr
             ledger.goes_on()
             assert ledger.lost() == ()
