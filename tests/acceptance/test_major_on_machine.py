@@ -45,7 +45,7 @@ SETTINGS = {
     "wal_keep_size": "64MB",
 }
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(600)]
 
 
 class Refused(Exception):
@@ -226,8 +226,9 @@ def recorded_version(found: Any) -> str:
     return str(one["recorded"])
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize(("old", "new"), [(17, 18), (15, 17)])
+@pytest.mark.parametrize(
+    ("old", "new"), [(17, 18), pytest.param(15, 17, marks=pytest.mark.exhaustive)]
+)
 def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new: int) -> None:
     with lived_in_leader(open_folder, old, new) as leader, standby_of(leader) as standby:
         leader.sql(MORE)
@@ -303,7 +304,6 @@ def has_statistics(leader: Member) -> None:
     assert set(extended) == {"of_child", "of_events", "sampled"}
 
 
-@pytest.mark.guards_data
 def test_what_the_upgrade_would_stumble_over_is_found_before(open_folder: Path) -> None:
     with lived_in_leader(open_folder, 15, 17) as leader, standby_of(leader) as standby:
         standby.catch_up(leader)
@@ -377,7 +377,6 @@ def whole_versions(member: Member) -> set[int]:
     return found
 
 
-@pytest.mark.guards_data
 def test_the_old_version_comes_back_from_wherever_a_machine_was_killed(open_folder: Path) -> None:
     with lived_in_leader(open_folder, 15, 17) as leader, standby_of(leader) as standby:
         before, layouts = contents(leader.admin), [leader.layout(), standby.layout()]

@@ -92,7 +92,7 @@ def test_patronis_own_etcd_has_no_snapshots_and_is_not_restored(stack: Stack) ->
     assert "--recreate etcd." in said
 
 
-@pytest.mark.exhaustive
+@pytest.mark.guards_data
 def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack, uri: str) -> None:
     execute(uri, "CREATE TABLE kept (id int)")
     moment = now()

@@ -11,7 +11,7 @@ from support.imports import NEEDS_SERVERS, Sides, importing, sql
 from support.lived_in import DATABASE
 from support.stack_edits import require
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900), NEEDS_SERVERS]
+pytestmark = [pytest.mark.real, pytest.mark.guards_data, pytest.mark.timeout(900), NEEDS_SERVERS]
 
 Answers = dict[tuple[str, str], object]
 
@@ -150,7 +150,6 @@ def _answer(session: psycopg.Connection, query: str) -> object:
         session.rollback()
 
 
-@pytest.mark.exhaustive
 def test_each_role_gets_the_same_answers_and_refusals(sides: Sides) -> None:
     old, stack = sides.source, sides.stack
     require(stack, postgres={"roles": {role: {"password": PASSWORD} for role in ROLES[1:3]}})
