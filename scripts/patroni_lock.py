@@ -1,6 +1,6 @@
 """Reads a pylock.toml, and prints it for pip with only the files that machines can use.
 
-The result is a part of each member's first boot, which must fit into OpenStack's user data.
+The result is an argument of the command that installs Patroni, so it has to be short.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """venv_packages FOLDER LOCK REQUIREMENT: installs Patroni into that Python environment.
 
-LOCK has a line for each package with its hashes, or is empty for a release that has no lock.
+LOCK has a line for each package, or is empty for a release that has no lock. If one line has a
+hash, pip demands and checks those of all.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ def install_patroni(folder: str, lock: str, requirement: str) -> None:
         return
     # Two packages have no wheels. In isolation, pip would build them with an unchecked setuptools.
     builder = next(line for line in lock.splitlines() if line.startswith("setuptools=="))
-    options = ("--require-hashes", "--no-build-isolation", "--use-pep517")
+    options = ("--no-build-isolation", "--use-pep517")
     for text in (builder, lock):
         with tempfile.NamedTemporaryFile("w") as file:
             print(text, file=file, flush=True)

@@ -245,7 +245,7 @@ def _packages(
     packages += extension_packages(context, extensions, major.runs)
     source, install = variables.package_source, variables.install_dependencies
     software = postgresql_packages(context, source, *packages, install=install)
-    return combine(software, _venv(venv)) if venv else software
+    return combine(software, _venv(venv, context)) if venv else software
 
 
 def _has_venv(variables: PatroniServer, context: Context) -> bool:
@@ -254,8 +254,8 @@ def _has_venv(variables: PatroniServer, context: Context) -> bool:
     return installed and variables.patroni_install == "venv"
 
 
-def _venv(venv: Venv) -> Software:
-    """Patroni from PyPI.
+def _venv(venv: Venv, context: Context) -> Software:
+    """Patroni from PyPI. OpenStack's user data has room for the versions, but not for the hashes.
 
     It restarts after a repair: it starts PostgreSQL through a new interpreter with its own paths.
     """
@@ -272,7 +272,7 @@ def _venv(venv: Venv) -> Software:
             ),
             Command(
                 SETUP,
-                installation(folder, venv.version),
+                installation(folder, venv.version, hashes=not context.in_user_data),
                 creates=f"{folder}/bin/patroni",
                 service="patroni",
                 ahead=True,

@@ -61,11 +61,12 @@ def lock_of(wanted: str) -> str:
 
 
 def installation(
-    folder: str, version: str, program: str = "patroni/venv_packages.py"
+    folder: str, version: str, program: str = "patroni/venv_packages.py", *, hashes: bool = True
 ) -> tuple[str, ...]:
     """The command line that installs that version into the Python environment in the folder."""
-    source, wanted = agent.source(program), requirement(version)
-    return ("/usr/bin/python3", "-Ic", source, path(folder), lock_of(wanted), wanted)
+    wanted = requirement(version)
+    lock = lock_of(wanted) if hashes else re.sub(r" --hash.*", "", lock_of(wanted))
+    return ("/usr/bin/python3", "-Ic", agent.source(program), path(folder), lock, wanted)
 
 
 def version_key(owner: str) -> str:
