@@ -1,14 +1,14 @@
 """Whether Patroni would promote one of the members that answer: its own rule, applied from outside.
 
-This is `patroni.ha.Ha.is_healthiest_node` of Patroni 4.1. A candidate is a running standby that may
-lead, takes part in failsafe mode, and lags behind the leader's last known position by no more than
+This is `patroni.ha.Ha.is_healthiest_node` of Patroni 4.1.6. A candidate is a running standby that
+may lead, takes part in failsafe mode, and lags behind the leader's last known position by at most
 `maximum_lag_on_failover`, which counts in synchronous mode, too. With synchronous replication it is
 compared only to the members that vote: except for the former leader, none may be ahead of it, or
 equal and preferred. With mode "on", commits must have waited for it; with "quorum", it must see
 `quorum` other voters. A member that may not lead has no vote.
 
-One point is stricter than Patroni, which checks timelines only if it is configured to: nothing is
-fenced in favour of a member on an older timeline.
+Two points are stricter than Patroni. Nothing is fenced in favour of a member on an older timeline,
+whatever is configured. And a member that is ahead counts even if it has diverged, as before 4.1.6.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def _wins(candidate: Member, standbys: list[Member], dcs: ClusterState, sync: Sy
     rivals = [rival for rival in rivals if rival.name != candidate.name]
     if any(_defers(candidate, rival) for rival in rivals if rival.name != sync.leader):
         return False
-    if dcs.mode is Mode.SYNCHRONOUS:
+    if dcs.mode is Mode.SYNCHRONOUS and not sync.quorum:  # a quorum may outlast its mode
         return True
     behind = [rival for rival in rivals if rival.position <= candidate.position]
     votes = len(behind) - (0 if candidate.name in sync.members else 1)
@@ -69,7 +69,7 @@ def _why_none_wins(standbys: list[Member], dcs: ClusterState, sync: Sync) -> str
         if late
         else ""
     )
-    if dcs.mode is Mode.QUORUM:
+    if dcs.mode is Mode.QUORUM or sync.quorum:
         needed = sync.quorum + 1
         wanted = f"{needed} of {', '.join(sync.standbys) or 'none'}"
     else:
