@@ -24,7 +24,7 @@ pytestmark = [
 ALONE = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"members": 0}}
 
 
-@pytest.mark.exhaustive
+@pytest.mark.guards_data
 def test_a_bucket_brings_back_a_stack_that_was_lost(memory_folder: Path) -> None:
     with s3(memory_folder / "s3") as bucket, stack_in(memory_folder, "t-backup-s3") as stack:
         settings = {"verify": False, "repository": {"s3": bucket.settings}}
