@@ -1,4 +1,7 @@
-"""The quickstart's cluster, built by an `up` that is killed twice and run again."""
+"""The quickstart's cluster, built by an `up` that is killed twice and run again.
+
+Its machines are killed, frozen, cut off, added and removed.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,7 +11,7 @@ from support.shared_cluster import shared_cluster
 from support.stack import QUICKSTART, Stack, stack_in
 
 
-@shared_cluster(keep_changes=True)
+@shared_cluster()
 def stack(folder: Path) -> Iterator[Stack]:
     machines = {f"{kind}-{number}" for kind in ("etcd", "postgres") for number in (1, 2, 3)}
     with stack_in(folder, "t-quickstart") as made:

@@ -55,10 +55,11 @@ def renewing(stack: Stack) -> Iterator[None]:
 
 @pytest.mark.timeout(600)
 def test_etcd_members_restart_stop_and_leave_and_no_write_fails(stack: Stack) -> None:
-    """The folder's other tests do as well with the one member that stays."""
     up_restarts_all_members(stack)
     a_leader_that_is_stopped_hands_over(stack)
     members_leave(stack)
+    stack.destroy()  # other tests need three members, and no data of former ones
+    stack.file.unlink()
 
 
 def up_restarts_all_members(stack: Stack) -> None:
