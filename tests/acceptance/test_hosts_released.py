@@ -27,7 +27,7 @@ from support.s3 import WEED, s3
 from support.stack import LONG_STALL, Stack
 from support.webhook import webhook
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(3000)]
 
 RELEASE = "cdf3c39a"
 CLUSTER = {
@@ -53,7 +53,9 @@ def postmaster(host: Host) -> str:
     return shell(host, f"head -3 {file}")
 
 
-def test_a_killed_up_moves_the_agents_over_and_restarts_no_database(own_folder: Path) -> None:
+@pytest.mark.guards_data
+@pytest.mark.parametrize("up", ["once", pytest.param("killed", marks=pytest.mark.exhaustive)])
+def test_up_moves_the_agents_over_and_restarts_no_database(own_folder: Path, up: str) -> None:
     old = released_command(own_folder, RELEASE)
     if old is None or WEED is None:
         pytest.skip("this needs the project's history, and weed (SeaweedFS)")
@@ -72,7 +74,10 @@ def test_a_killed_up_moves_the_agents_over_and_restarts_no_database(own_folder: 
 
         with writing(stack.dsn("--for", "libpq", "--with-password")) as ledger:
             stack.run("backups")  # by a program that is sent, beside the installed one
-            assert any("reload" in point for point in killed_at_every_step(stack, "up"))
+            if up == "killed":
+                assert any("reload" in point for point in killed_at_every_step(stack, "up"))
+            else:
+                stack.up()
             assert stack.plan() == {}
             assert {name: postmaster(host) for name, host in lab.hosts.items()} == servers
             ledger.goes_on()
@@ -92,6 +97,7 @@ def test_a_killed_up_moves_the_agents_over_and_restarts_no_database(own_folder: 
             assert ledger.lost() == ()
 
 
+@pytest.mark.exhaustive
 def test_a_leader_is_replaced_while_the_guard_is_half_installed(own_folder: Path) -> None:
     old = released_command(own_folder, RELEASE)
     if old is None:

@@ -35,6 +35,7 @@ LONGEST_FIRST = (
     "acceptance/imports",
     "acceptance/standby",
     "acceptance/watched",
+    "acceptance/test_hosts_released",
     "acceptance/test_backup_away",
     "acceptance/test_crash",
     "acceptance/expiry",
