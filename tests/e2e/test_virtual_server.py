@@ -49,7 +49,8 @@ def test_a_stock_cloud_image_is_set_up(hypervisor: Lab, reach: str) -> None:
     hypervisor.stack.deadline = INSTALL_SECONDS
     with proxy(seed_systems.GATEWAY, packages.places(), hypervisor.daemon.network) as way_out:
         settings = platform(stock_image(way_out.url))
-        settings |= {"reach": reach, "cloud_init_deadline": INSTALL_SECONDS}
+        del settings["boot_deadline"], settings["cloud_init_deadline"]
+        settings["reach"] = reach
         up(hypervisor, settings, install_dependencies=True, memory=1024)
     assert_it_is_set_up(hypervisor)
     assert hypervisor.says(MACHINE, "uname", "-r").endswith("deb13-cloud-amd64")

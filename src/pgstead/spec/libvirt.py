@@ -191,7 +191,7 @@ class LibvirtPlatform(Model):
         900,
         ge=30,
         le=14400,
-        description="Seconds to wait until a machine's first boot is complete.",
+        description="Seconds for a machine's first boot, counted anew at each package.",
     )
     postgresql_mirror: Mirrored = None
 

@@ -135,7 +135,7 @@ class OpenStackPlatform(Model):
         ge=0,
         le=14400,
         description=(
-            "Seconds to wait until a machine's first boot is complete. With delivery:"
+            "Seconds for a machine's first boot, counted anew at each package. With delivery:"
             " user_data it may be 0, not to wait, for clouds that show no console log."
         ),
     )

@@ -26,6 +26,9 @@ class Spoken:
     def says(self, text: str) -> str | None:
         return next((line for line in self.said if text in line), None)
 
+    def lines(self) -> list[str]:
+        return list(self.said)
+
     def tail(self) -> str:
         return "\n".join(self.said)
 
@@ -49,10 +52,13 @@ class Domain:
         return "<domain/>"
 
 
-def wait(reach: Asked | None, *said: str, seconds: float = 0.0) -> None:
+def guest(reach: Asked | None) -> RunningDomain:
     host = Host("host", "qemu:///system", "default", None, None, None)
-    guest = RunningDomain(machine(), host, cast("Any", Domain()), cast("Reach | None", reach))
-    guest.wait_first_boot(cast("Console", Spoken(said)), seconds)
+    return RunningDomain(machine(), host, cast("Any", Domain()), cast("Reach | None", reach))
+
+
+def wait(reach: Asked | None, *said: str, seconds: float = 0.0) -> None:
+    guest(reach).wait_first_boot(cast("Console", Spoken(said)), seconds)
 
 
 def test_a_machine_whose_console_talks_is_not_asked_before_it_is_done() -> None:
@@ -62,6 +68,27 @@ def test_a_machine_whose_console_talks_is_not_asked_before_it_is_done() -> None:
     assert reach.times == []
     wait(reach, "cloud-init[3]: works", DONE)
     assert len(reach.times) == 1
+
+
+@dataclass
+class Installing(Spoken):
+    """It says one more line whenever its progress is read."""
+
+    coming: list[str]
+
+    def lines(self) -> list[str]:
+        self.said += (self.coming.pop(0),)
+        return super().lines()
+
+
+def test_each_package_renews_the_deadline_but_no_repeated_attempt() -> None:
+    def wait_for(*steps: str) -> None:
+        console = Installing((), [f"cloud-init[3]: {step}" for step in steps])
+        guest(None).wait_first_boot(cast("Console", console), 0.01)
+
+    wait_for("Get:1 bookworm", "Unpacking etcd (3.4) ...", f"Setting up etcd (3.4) ... {DONE}")
+    with pytest.raises(NotReady, match="no progress"):
+        wait_for("Get:1 bookworm", "Get:1 bookworm", DONE)
 
 
 def test_a_machine_whose_console_is_silent_is_asked() -> None:

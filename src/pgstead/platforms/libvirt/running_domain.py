@@ -8,6 +8,7 @@ from typing import Any
 
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
+from pgstead.platforms.cloud_init.progress import installation_progress
 from pgstead.platforms.cloud_init.script import DONE, FAILED
 from pgstead.platforms.guests.running_machine import POLL, RunningMachine
 from pgstead.platforms.libvirt.connection import Host
@@ -87,6 +88,7 @@ class RunningDomain(RunningMachine):
                 deadline=seconds,
                 what=f"the first boot of {self.name}",
                 error=lambda: self._unreached,
+                progress=lambda: installation_progress("\n".join(console.lines())),
                 interval=POLL,
             )
         except NotReady as error:

@@ -12,9 +12,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from pgstead.agent.common.progress import Amount
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import Disk, Machine, OnChange
+from pgstead.platforms.cloud_init.progress import installation_progress
 from pgstead.platforms.cloud_init.script import DONE, FAILED
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.installation import lay_down
@@ -89,6 +91,7 @@ class SettingUp:
             lambda: self._first_boot_ended(guest),
             deadline=self.deployment.settings.cloud_init_deadline,
             what=f"the first boot of {guest.name}",
+            progress=self._progress,
             interval=POLL,
         )
 
@@ -127,6 +130,7 @@ class SettingUp:
                 deadline=seconds,
                 what=f"{self.name} to report the end of its first boot on its console",
                 error=self._last_said,
+                progress=self._progress,
                 interval=POLL,
             )
         self._note()
@@ -143,6 +147,9 @@ class SettingUp:
                 " over",
             )
         return DONE in said
+
+    def _progress(self) -> list[Amount]:
+        return installation_progress(servers.console(self.deployment, self.server))
 
     def _last_said(self) -> str:
         try:
