@@ -144,10 +144,10 @@ def cluster() -> Iterator[Cluster]:
         stack_in(Path(folder), "t-watchdog", environment=own_sockets(lab), deadline=1200) as stack,
     ):
         stack.write(settings, platform=platform(lab, *THREE))
+        for host in lab.hosts.values():
+            install_watchdog(host)
         stack.up()
         made = Cluster(stack, {member: host_of(lab, stack, member) for member in stack.roles()})
-        for host in made.hosts.values():
-            install_watchdog(host)
         made.set_timings(SAFE)
         yield made
 

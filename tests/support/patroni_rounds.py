@@ -21,6 +21,7 @@ from patroni.exceptions import DCSError
 from patroni.postgresql.mpp import get_mpp
 from patroni.utils import RetryFailedError
 
+from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
 from pgstead.timings.settings import Patroni
 
 HANGS, DEAD, STOPPED, RUNS = "hangs", "dead", "stopped", "runs"
@@ -129,7 +130,7 @@ class _Network:
 def longest_wait(timings: Patroni, states: Sequence[str], requests: int) -> float:
     """The most seconds from a feed to the next one, or to the question to the other members.
 
-    Etcd's members get those `states` after so many `requests`, of which a round has three. With
+    Etcd's members get those `states` after so many `requests`, of which a round has five. With
     none, Patroni's list of members is also due to be refreshed.
     """
     clock = _Clock()
@@ -152,7 +153,9 @@ def longest_wait(timings: Patroni, states: Sequence[str], requests: int) -> floa
         patches.callback(clock.end)
         settings = {name: getattr(timings, name) for name in ("ttl", "loop_wait", "retry_timeout")}
         own = {"name": "a", "scope": "shop", "hosts": list(network.states)}
-        store = etcd3.Etcd3(settings | own, get_mpp({}))
+        store_class = type("Etcd3", (etcd3.Etcd3,), {})
+        skip_writes_after_a_failure(store_class)
+        store = store_class(settings | own, get_mpp({}))
         network.requests = requests
         if not requests:
             store._client.set_machines_cache_ttl(0)
@@ -161,7 +164,7 @@ def longest_wait(timings: Patroni, states: Sequence[str], requests: int) -> floa
 
 
 def _feeds(store: Any, clock: _Clock) -> list[float]:
-    """The calls of `Ha._run_cycle` on a leader that takes writes."""
+    """The calls of `Ha._run_cycle` on a leader whose every key changes, as after a promotion."""
     feeds, began = [clock.now], clock.now
     for position in range(1, ROUNDS + 1):
         clock.sleep(max(0.001, began + store.loop_wait - clock.now))
@@ -172,6 +175,8 @@ def _feeds(store: Any, clock: _Clock) -> list[float]:
             feeds.append(clock.now)
         else:
             feeds.append(clock.now)
+            store.write_sync_state("a", ["b"], 0, version="1")
+            store.set_history_value("[]")
             store.touch_member({"xlog_location": position})
         store._client.set_machines_cache_ttl(300)
     return feeds

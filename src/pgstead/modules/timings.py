@@ -26,7 +26,7 @@ class ClusterTimings:
     """The timings of one Patroni cluster and of what serves it.
 
     `modules` are the keys of the modules that each part of the settings is read from.
-    `fitted` are the keys of the timings that were lowered for the watchdog.
+    `fitted` are the keys of the timings that were changed for the watchdog.
     """
 
     scope: str

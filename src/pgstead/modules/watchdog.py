@@ -18,7 +18,7 @@ from pgstead.spec.timings import seconds_of
 from pgstead.timings.rules import watchdog_warning
 from pgstead.timings.settings import Etcd, Settings
 from pgstead.timings.table import reads
-from pgstead.timings.watchdog import HALF_OF_TTL, fitted
+from pgstead.timings.watchdog import HALF_OF_TTL, fitted, sufficient_ttl
 
 
 def with_fitted_timings(parsed: Mapping[str, Issuing], context: Context) -> Mapping[str, Issuing]:
@@ -44,8 +44,27 @@ def with_fitted_timings(parsed: Mapping[str, Issuing], context: Context) -> Mapp
             timings = fitted(
                 lowered.patroni.timings, etcd, margin=_is_margin_open(server), retry_timeout=False
             )
-            changed[key] = _with(lowered, watchdog_safety_margin=timings.safety_margin)
+            servers[key] = _with(lowered, watchdog_safety_margin=timings.safety_margin)
+        changed |= _with_sufficient_lease(servers, etcd)
     return changed
+
+
+def _with_sufficient_lease(
+    servers: Mapping[str, PatroniServer], etcd: Etcd
+) -> Mapping[str, PatroniServer]:
+    """The last resort, for an etcd of over three members. The agents stay as fast."""
+    if not all(server.patroni.may_raise_ttl for server in servers.values()):
+        return servers
+    ttl = max(sufficient_ttl(server.patroni.timings, etcd) for server in servers.values())
+
+    def with_lease(server: PatroniServer) -> PatroniServer:
+        agent = server.agent.model_copy(update={"stall": server.agent_timings.stall})
+        return _with(server.model_copy(update={"agent": agent}), ttl=ttl)
+
+    return {
+        key: with_lease(server) if server.patroni.ttl < ttl else server
+        for key, server in servers.items()
+    }
 
 
 def watchdog_cautions(

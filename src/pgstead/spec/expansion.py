@@ -6,7 +6,7 @@ of the others as they are; on hosts, `layout` chooses the numbers.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from types import MappingProxyType
@@ -33,7 +33,7 @@ from pgstead.spec.openstack import OpenStackPlatform
 from pgstead.spec.parameters import values
 from pgstead.spec.settings import CertificateAuthority, Password, Platform, Sentinel, is_unreachable
 from pgstead.spec.source import Tree, TreePath, walk
-from pgstead.spec.timings import BalancerTcpTimings, Timings
+from pgstead.spec.timings import BalancerTcpTimings, Timings, seconds_of
 from pgstead.spec.tuning import IF_NEW
 
 PASSWORDS = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd-patroni")
@@ -175,13 +175,13 @@ def modules_of(
     *,
     watched: bool,
     placed: Mapping[str, str] = NOWHERE,
-    names_retry_timeout: bool = False,
+    named_timings: Collection[str] = (),
 ) -> dict[str, dict[str, Tree]]:
     """The modules of a cluster in the stack of that name, by key, in the order of their start.
 
     `placed` is the host of each machine that exists.
     """
-    guests = Guests(cluster, platform, placed, names_retry_timeout)
+    guests = Guests(cluster, platform, placed, named_timings)
     etcd = partial(_etcd, cluster, stack, guests, watched=watched)
     return {
         **{name: etcd(name) for name in guests.names("etcd")},
@@ -628,8 +628,8 @@ class Guests:
     platform: Platform
     placed: Mapping[str, str] = field(default_factory=dict)
     """The host of each machine that exists."""
-    names_retry_timeout: bool = False
-    """Whether that timing is the file's own, and not a default or a target's."""
+    named_timings: Collection[str] = ()
+    """The timings that are the file's own, and not a default or a target's."""
 
     @cached_property
     def _layout(self) -> Layout:
@@ -670,8 +670,13 @@ class Guests:
         pgstead cannot run one, it is synced all along.
         """
         found = self._written(self.cluster.postgres, "watchdog")
-        if self.platform.kind not in ("local", "hosts") and not self.names_retry_timeout:
+        if (
+            self.platform.kind not in ("local", "hosts")
+            and "retry_timeout" not in self.named_timings
+        ):
             found["lower_retry_timeout"] = True
+            if "ttl" not in self.named_timings and not seconds_of(self.cluster.timings.target):
+                found["raise_ttl"] = True
         if is_unreachable(self.platform):
             found["bootstrap_without_sync"] = False
         return found

@@ -286,7 +286,7 @@ def _expanded(
         platform,
         watched=watched,
         placed=hosts,
-        names_retry_timeout="retry_timeout" in timings,
+        named_timings=tuple(timings),
     )
     members = expansion.layout_of(cluster, expansion.hosts_of(platform), hosts)
     aliases = expansion.aliases_of(cluster, members) | expansion.origins(tree, trees)

@@ -33,13 +33,11 @@ def longest_gap(patroni: Patroni, etcd: Etcd | None) -> int:
     (`api_execute` in patroni.dcs.etcd). It is worst if etcd fails during a round, and one member is
     left that has no quorum and is asked last. Then these requests time out, one after another:
 
-    - 2n - 1 for the member's own key, at the end of that round (`touch_member`);
+    - 2n - 1 for the first key that this round still writes (`agent/patroni/etcd_writes.py`);
     - n - 1 until Patroni has read the cluster's keys again;
     - 2n - 1 for the lease, in the next round (`update_leader`).
 
-    If no member is left, the reading fails, and Patroni gives up earlier. One coincidence is
-    left out, since a lease of 20 s cannot outlast it: that this very round changes the synchronous
-    standbys, which takes one more call.
+    If no member is left, the reading fails, and Patroni gives up earlier.
     """
     waiting = (5 * _attempts(etcd) - 3) * request_timeout(patroni, etcd)
     return math.ceil(round(patroni.loop_wait + waiting + VERDICT, 3))
@@ -86,9 +84,16 @@ def advised(settings: Settings, *, margin: bool = True, retry_timeout: bool = Tr
     """
     assert settings.patroni is not None  # noqa: S101 - only Patroni has a watchdog
     patroni = fitted(settings.patroni, settings.etcd, margin=margin, retry_timeout=retry_timeout)
-    gap = longest_gap(patroni, settings.etcd)
+    return replace(patroni, ttl=sufficient_ttl(patroni, settings.etcd))
+
+
+def sufficient_ttl(patroni: Patroni, etcd: Etcd | None) -> int:
+    """The shortest lease, from the present one on, that resets no healthy leader."""
+    if not resets_healthy_leader(patroni, etcd):
+        return int(patroni.ttl)
+    gap = longest_gap(patroni, etcd)
     ttl = 2 * gap if patroni.safety_margin == HALF_OF_TTL else gap + patroni.safety_margin
-    return replace(patroni, ttl=max(patroni.ttl, ttl))
+    return math.ceil(ttl)
 
 
 def _least_margin(patroni: Patroni, etcd: Etcd | None) -> int:

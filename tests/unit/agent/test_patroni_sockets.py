@@ -20,7 +20,7 @@ print(os.environ.get("PYTHONPATH"))
 
 
 def test_tcp_sends_at_once_and_no_child_inherits_that(tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text(agent.text_of("patroni/sockets.py"))
+    (tmp_path / "sitecustomize.py").write_text(agent.source("patroni/customization.py"))
     argv, environment = [sys.executable, "-c", CONNECT], {"PYTHONPATH": str(tmp_path)}
     said = subprocess.check_output(argv, cwd=tmp_path, env=environment, text=True)
     assert said.split() == ["True", "None"]

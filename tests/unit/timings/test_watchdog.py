@@ -62,7 +62,7 @@ def following(advice: str, timings: Tree) -> Tree:
 def longest_of(patroni: Patroni, states: list[str]) -> float:
     """Whichever member is left, and whenever in a round the others fail."""
     orders = {(*states[shift:], *states[:shift]) for shift in range(len(states))}
-    return max(longest_wait(patroni, order, moment) for order in orders for moment in range(4))
+    return max(longest_wait(patroni, order, moment) for order in orders for moment in range(6))
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_patroni_gives_up_on_etcd_within_the_rule(target: str, states: list[str]
 def test_with_the_released_defaults_it_is_late_unless_etcd_keeps_its_quorum() -> None:
     patroni = Timings().settings().patroni
     assert patroni is not None
-    assert longest_wait(patroni, [HANGS] * 3, requests=3) > patroni.watchdog_timeout
+    assert longest_of(patroni, [HANGS] * 3) > patroni.watchdog_timeout
     gap = round(longest_of(patroni, [HANGS, RUNS, RUNS]), 3)
     assert gap <= watchdog.gap_with_quorum(patroni, None) < patroni.watchdog_timeout
 
@@ -119,6 +119,24 @@ def test_a_new_stack_keeps_its_timings_once_it_runs_and_as_modules() -> None:
     assert blueprint.timings[0].fitted == {"patroni.retry_timeout", "patroni.safety_margin"}
     modules = loads(expand(stack), folder=NOWHERE, environ={})
     assert patroni_of(build(modules, running(context))) == first
+
+
+@pytest.mark.parametrize("target", TARGETS)
+@pytest.mark.parametrize("etcd", [5, 7])
+def test_a_larger_etcd_gets_a_longer_lease_and_agents_as_fast(target: str, etcd: int) -> None:
+    stack, context = stack_with({"target": target}, etcd), new()
+    blueprint, usual = build(stack, context), build(stack_with({"target": target}), new())
+    assert not warning_of(blueprint)
+    assert blueprint.timings[0].settings.agent == usual.timings[0].settings.agent
+    modules = loads(expand(stack), folder=NOWHERE, environ={})
+    assert patroni_of(build(modules, running(context))) == patroni_of(blueprint)
+
+
+@pytest.mark.parametrize("timings", [{"ttl": 20}, {"target": "30s"}])
+def test_a_lease_that_the_file_asks_for_stays(timings: Tree) -> None:
+    blueprint = build(stack_with(timings, etcd=7), new())
+    assert "patroni.ttl" not in blueprint.timings[0].fitted
+    assert warning_of(blueprint)
 
 
 def test_what_the_file_says_stays() -> None:

@@ -1,4 +1,4 @@
-"""The `sitecustomize` of Patroni's process. It changes only the standard library's sockets.
+"""Changes to the standard library's sockets, for Patroni's process.
 
 TCP connections send at once. Patroni 4 drops that default of urllib3 for etcd
 (`set_socket_options` in patroni.dcs.etcd3). The body of each request then waits 40 ms for the
@@ -10,7 +10,6 @@ them, and each would wait for one idle client while the health checks queue behi
 
 from __future__ import annotations
 
-import os
 import select
 import socket
 import socketserver
@@ -75,7 +74,6 @@ def _activate_with_idle_clients(server: Any) -> None:
         server.process_request = _IdleClients(server.process_request)
 
 
-if __name__ == "sitecustomize":
-    os.environ.pop("PYTHONPATH", None)  # PostgreSQL and the hooks would inherit it
+def change_sockets() -> None:
     socket.socket.connect = _connect_without_delay  # type: ignore[method-assign, assignment]
     socketserver.TCPServer.server_activate = _activate_with_idle_clients  # type: ignore[method-assign, assignment]

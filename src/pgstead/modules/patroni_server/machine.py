@@ -319,7 +319,7 @@ def _with_site(
     """
     folder = f"{SCRIPTS}/patroni-site"
     module = f"{folder}/sitecustomize.py"
-    files = {module: agent.text_of("patroni/sockets.py")}
+    files = {module: agent.source("patroni/customization.py")}
     recorded = context.recorded_values(f"machine.{variables.name}")
     began_without = recorded and f"file:{module}" not in recorded
     if context.unreachable or (context.facts.shares_kernel and began_without):

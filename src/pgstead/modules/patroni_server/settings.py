@@ -123,6 +123,7 @@ def shared(variables: PatroniServer) -> tuple[str, dict[str, object]]:
                 "client_certificate",
                 "client_key",
                 "lower_retry_timeout",
+                "raise_ttl",
                 "watchdog_mode",
                 "watchdog_safety_margin",
             }

@@ -294,6 +294,12 @@ class Patroni(Model):
     ttl: int = Field(default=60, ge=20, description=meaning("patroni.ttl"))
     loop_wait: int = Field(default=5, ge=1, description=meaning("patroni.loop_wait"))
     retry_timeout: int = Field(default=10, ge=3, description=meaning("patroni.retry_timeout"))
+    raise_ttl: bool = Field(
+        default=False,
+        description=(
+            "Whether a new cluster gets more than a given ttl, too, if its watchdog needs that."
+        ),
+    )
     lower_retry_timeout: bool = Field(
         default=False,
         description=(
@@ -339,6 +345,10 @@ class Patroni(Model):
     client_key: Secret | None = Field(
         default=None, description="Private key of client_certificate, in PEM."
     )
+
+    @property
+    def may_raise_ttl(self) -> bool:
+        return self.raise_ttl or "ttl" not in self.model_fields_set
 
     @property
     def may_lower_retry_timeout(self) -> bool:
