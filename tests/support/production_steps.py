@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from typing import Any
 
@@ -56,8 +57,8 @@ def a_test_alert_comes_from_a_member(production: Production) -> None:
     hook, earlier = production.hook, len(production.hook.posted)
     (arguments,) = page_commands(7)
     output = production.stack.run(*arguments).stdout
-    assert "the webhook has accepted a test message from postgres-" in output
-    assert "the heartbeat URL has accepted a call from postgres-" in output
+    for receipt in ("webhook has accepted a test message", "heartbeat URL has accepted a call"):
+        assert re.search(f"the {receipt} from (the machine )?postgres-", output), output
     assert (" on db" in output) == isinstance(production.platform, Hosts)
     assert [message["alert"] for message in hook.posted[earlier:]].count("test") == 1
     assert hook.called
