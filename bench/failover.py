@@ -315,7 +315,8 @@ class Wanted:
     faults: Sequence[str] = FAULTS
     load: float = 1
     stalls: int = 5
-    idle: int = 60
+    idle: int = 300
+    """Seconds; so long that the rarest of the agent's regular programs counts once."""
     without_agents: int = 0
     stack: Path | None = None
     before: str = BEFORE

@@ -29,6 +29,9 @@ SECOND_TASK = "second-backup"
 
 _LOOK_SECONDS = 600
 
+_SKIPPED_LOOKS = 3
+"""In a row, on a standby that has nothing to do. Promoted, it stays within `SILENT_SCHEDULE`."""
+
 
 class _BackupJobs:
     """The task's children by verb: the `pid` of each, when it `began`, and its request."""
@@ -88,16 +91,27 @@ def run_backup_schedule(agent: Agent, settings: Mapping[str, Any]) -> None:
     with jobs.lock:  # jobs outlive a reload
         jobs.running = jobs.running or agent.note(jobs.note) or {}
     server, due, retry, peers = "", 0.0, 1.0, PeerExchange(agent, jobs.repository)
+    pause, skips_left = 0.0, 0
     while True:
         before, server = server, _ready_postmaster(agent.member.data)
         if server and server != before:
-            due, retry = 0.0, 1.0
+            due, retry, skips_left = 0.0, 1.0, 0
+        if time.monotonic() >= due and skips_left and _has_nothing_to_do(agent, jobs, peers):
+            due, skips_left = time.monotonic() + pause, skips_left - 1
         if time.monotonic() >= due:
             found = _look_and_start(agent, jobs, peers, settings["program"])
             silent = server and not found["answers"]
-            due = time.monotonic() + min(found["pause"], retry if silent else found["pause"])
-            retry = min(2 * retry, found["pause"]) if silent else 1.0
+            pause = found["pause"]
+            due = time.monotonic() + min(pause, retry if silent else pause)
+            retry = min(2 * retry, pause) if silent else 1.0
+            is_calm = agent.is_settled_standby and not (silent or found["shared"].get("checking"))
+            skips_left = _SKIPPED_LOOKS if is_calm else 0
         agent.pause(1)
+
+
+def _has_nothing_to_do(agent: Agent, jobs: _BackupJobs, peers: PeerExchange) -> bool:
+    """A look starts an interpreter, and a standby only makes the checks that it is asked for."""
+    return agent.is_settled_standby and not jobs.running and not peers.have_news()
 
 
 def _ready_postmaster(data: str) -> str:

@@ -30,6 +30,12 @@ class PeerExchange:
         records.sort(key=lambda item: item[1].get("at", 0))
         return {"member": member, "peers": peers, "records": dict(records)}
 
+    def have_news(self) -> bool:
+        """Whether anything has changed since the last `read`."""
+        before = self.seen
+        self.read()
+        return self.seen != before
+
     def share(self, facts: Mapping[str, Any]) -> None:
         """They last as long as the agent's lease."""
         member, lease = self.agent.member.name, self.agent.lease

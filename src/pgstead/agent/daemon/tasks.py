@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
+import os
 import sys
 import threading
 import time
@@ -56,6 +57,10 @@ class Agent:
         Other tasks then leave out questions whose answers follow from that.
         """
         return time.monotonic() < self._settled_until[0]
+
+    @property
+    def is_settled_standby(self) -> bool:
+        return self.is_settled and os.path.exists(f"{self.member.data}/standby.signal")
 
     def settle(self, seconds: float) -> None:
         self._settled_until[0] = time.monotonic() + seconds

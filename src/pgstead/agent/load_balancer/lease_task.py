@@ -28,10 +28,16 @@ def run_lease(agent: Agent, settings: Mapping[str, Any]) -> None:
     with closing(agent.etcd(patient=True)) as etcd:
         while True:
             with suppress(OSError):  # `status` and the alerts name what is down
-                for balancer in balancers if _own_lease(etcd, member) else ():
+                for balancer in balancers if _may_lead(agent, etcd) else ():
                     with suppress(OSError):
                         _prove(balancer, etcd, member)
             agent.pause(_ROUND_SECONDS)
+
+
+def _may_lead(agent: Agent, etcd: Etcd) -> bool:
+    if agent.is_settled:
+        return not agent.is_settled_standby
+    return bool(_own_lease(etcd, agent.member))
 
 
 def _own_lease(etcd: Etcd, member: LocalMember) -> int:
