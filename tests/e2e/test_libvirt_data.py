@@ -134,6 +134,30 @@ def test_reused_space_is_cleared_once_even_after_an_interruption(
     stack.up(machine())
 
 
+def test_an_upload_that_was_cut_off_begins_again(
+    stack: LibvirtStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    image = stack.folder / "image.raw"
+    image.write_bytes(b"x" * 4096)
+    (host,) = stack.platform().deployment.hosts
+    suffix, send = stack.platform().deployment.naming.image_suffix, volumes._send
+
+    def cut_off(host: Any, handle: Any, content: Any, size: int) -> None:
+        if size == image.stat().st_size:
+            handle.delete = lambda _flags: None  # a killed process cleans nothing up
+            raise KeyboardInterrupt
+        send(host, handle, content, size)
+
+    with monkeypatch.context() as killed:
+        killed.setattr(volumes, "_send", cut_off)
+        with pytest.raises(KeyboardInterrupt):
+            volumes.upload_image(host, "default", image, suffix)
+    assert volumes.image_name(image, suffix) in stack.volumes()
+    volume = volumes.upload_image(host, "default", image, suffix)
+    assert Path(volume.path).read_bytes() == image.read_bytes()
+    assert [name for name in stack.volumes() if name.endswith(suffix)] == [volume.name]
+
+
 def test_an_image_that_was_uploaded_elsewhere_goes_too(stack: LibvirtStack) -> None:
     """Its machine is forgotten by the time that the last of the stack goes."""
     image = stack.folder / "image.raw"

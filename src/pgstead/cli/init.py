@@ -42,5 +42,7 @@ def init(
     run(file, platform.value, overwrite=force)
     named = () if file == DEFAULT_FILE else (file,)
     out().print(f"Wrote {file}. Next:")
+    if platform is Kind.LIBVIRT:
+        out().print(f"  {as_called('image', 'build')}")
     out().print(f"  {as_called('doctor', *named)}")
     out().print(f"  {as_called('up', *named)}")

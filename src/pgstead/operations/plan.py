@@ -126,8 +126,14 @@ def _check_new_machines(session: Session, plan: Plan) -> None:
         and change.resource
         and (change.action is Action.CREATE or change.recorded is None)
     ]
-    if created and isinstance(session.platform, ChecksNewMachines):
-        session.platform.check_new(created)
+    changed = [
+        change.resource
+        for change in plan.pending
+        if change.kind == MACHINE and change.resource and change.recorded
+    ]
+    if (created or changed) and isinstance(session.platform, ChecksNewMachines):
+        for warning in session.platform.check_new(created, changed):
+            session.warn(warning)
 
 
 def _check_certificates(session: Session, plan: Plan) -> None:

@@ -138,8 +138,8 @@ class Measures(Protocol):
 class ChecksNewMachines(Protocol):
     """A platform that can tell in advance that new machines would not work."""
 
-    def check_new(self, created: Sequence[Resource]) -> None:
-        """Raise `SpecError` if the machines that a plan creates cannot work; changes nothing."""
+    def check_new(self, created: Sequence[Resource], changed: Sequence[Resource] = ()) -> list[str]:
+        """Warnings about the machines of a plan. Raises `SpecError` if they cannot work."""
 
 
 @runtime_checkable

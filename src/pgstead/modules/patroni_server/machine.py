@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from ipaddress import ip_address, ip_network
 
 from pgstead import agent
 from pgstead.agent.handover.hooks import PROMOTE_HOOK, STOP_HOOK
@@ -673,9 +674,11 @@ def _package(variables: PatroniServer, context: Context) -> Iterator[str]:
 
 
 def _networks(postgres: Postgres, context: Context) -> Iterator[str]:
-    if postgres.allowed_networks is not None or context.facts.shares_kernel:
+    if context.facts.shares_kernel:
         return
-    if postgres.pg_hba:
+    if postgres.allowed_networks is not None:
+        yield from _refused_balancers(postgres, context)
+    elif postgres.pg_hba:
         yield (
             "postgres.pg_hba is given, but not postgres.allowed_networks: postgres, replicator and"
             " rewind may try to log in from any address, with TLS and a password."
@@ -684,6 +687,21 @@ def _networks(postgres: Postgres, context: Context) -> Iterator[str]:
         yield (
             "postgres.allowed_networks is not given: any address may try to log in, with"
             " TLS and a password."
+        )
+
+
+def _refused_balancers(postgres: Postgres, context: Context) -> Iterator[str]:
+    networks = [ip_network(network) for network in postgres.allowed_networks or ()]
+
+    def is_allowed(balancer: str) -> bool:
+        addresses = map(ip_address, (balancer, context.facts.peer_address(balancer)))
+        return any(address in network for address in addresses for network in networks)
+
+    balancers = context.balancer_addresses  # some may be those of another cluster
+    if balancers and not (postgres.pg_hba or postgres.access or any(map(is_allowed, balancers))):
+        yield (
+            f"postgres.allowed_networks lacks the load balancers ({', '.join(balancers)}):"
+            " PostgreSQL sees their clients as coming from there, and refuses them."
         )
 
 

@@ -16,6 +16,7 @@ from pgstead.platforms.libvirt.connection import Host, Hosts, require_x86, why_n
 from pgstead.platforms.libvirt.domain_xml import parsed
 from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
+from pgstead.platforms.libvirt.images import check_file
 from pgstead.platforms.libvirt.platform import hosts_of
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
 
@@ -80,6 +81,11 @@ def _host(host: Host, settings: Settings) -> Iterator[Finding]:
     if host.image is not None and not Path(host.image).is_file():
         image = host.image
         yield _tried(f"image of {host.name}", lambda: volumes.existing(host, host.pool, image).path)
+    elif host.image is not None and driver_of(host).own_kernel:
+        try:
+            check_file(host, Path(host.image), None)
+        except SpecError as error:
+            yield Finding(f"image of {host.name}", False, error.message, hint=error.hint)
     if driver_of(host).own_kernel and settings.virt_type != "qemu":
         yield _kvm(host)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -25,11 +25,13 @@ from pgstead.platforms.guests.ssh import forget
 from pgstead.platforms.guests.steps import SHUTDOWN_SECONDS
 from pgstead.platforms.libvirt import addresses, definition, domains, metadata, networks, resources
 from pgstead.platforms.libvirt import data as data_volumes
-from pgstead.platforms.libvirt.connection import Host, Hosts
+from pgstead.platforms.libvirt.address_checks import check_interfaces, check_virtual_ip
+from pgstead.platforms.libvirt.connection import Host, HostDown, Hosts
 from pgstead.platforms.libvirt.deployment import Deployment, ReachOf
 from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.platforms.libvirt.events import heard
+from pgstead.platforms.libvirt.images import check_file
 from pgstead.platforms.libvirt.names import Naming
 from pgstead.platforms.libvirt.observe import find_machines, find_reachable, observe
 from pgstead.platforms.libvirt.reach import reach_of
@@ -101,7 +103,23 @@ class LibvirtPlatform:
             for one in known
         )
 
-    def check_new(self, created: Sequence[Resource]) -> None:
+    def check_new(self, created: Sequence[Resource], changed: Sequence[Resource] = ()) -> list[str]:
+        """Check networks, addresses and images. A host that is down is left out."""
+        self._check_shared_network(created)
+        deployment, warnings = self.deployment, list[str]()
+        for resource in created:
+            host, disk = deployment.host(resource.place), resource.body.guest.os_disk
+            with suppress(HostDown):
+                warnings += check_interfaces(deployment, host, resource.body)
+                if disk.base and driver_of(host).own_kernel:
+                    check_file(host, Path(deployment.beside(disk.base)), disk.size)
+        for resource in (*created, *changed):
+            with suppress(HostDown):
+                host = deployment.host(resource.place)
+                warnings += check_virtual_ip(deployment, host, resource.body)
+        return list(dict.fromkeys(warnings))
+
+    def _check_shared_network(self, created: Sequence[Resource]) -> None:
         """Raise `SpecError` if the machines would be on hosts that share no network."""
         deployment = self.deployment
         served = {

@@ -27,7 +27,7 @@ def missing(host: Host, domain: Any, machine: Machine | None) -> Iterator[tuple[
     tree = domains.config(domain)
     by_name = {network.name(): network for network in host.connection.listAllNetworks()}
     used = list(zip(wires(tree), metadata.of_tree(tree).get("addresses", ()), strict=False))
-    if virtual_ip := _virtual_ip(machine):
+    if virtual_ip := virtual_ip_of(machine):
         used += [(wire, virtual_ip) for wire in wires(tree)]
     for wire, address in used:
         network = by_name.get(wire.network)
@@ -41,7 +41,7 @@ def reserve(host: Host, domain: Any, machine: Machine, naming: Naming) -> None:
     with host.making, explained(f"reservation of the addresses of {domain.name()}", host.name):
         for network, address in missing(host, domain, machine):
             # The virtual address outlives each load balancer, and is released with the stack.
-            owner = "virtual" if address == _virtual_ip(machine) else domain.UUIDString()
+            owner = "virtual" if address == virtual_ip_of(machine) else domain.UUIDString()
             prefix = naming.reservation_prefix(owner)
             name = f"{prefix}-{address.replace('.', '-')}"
             _update(network, libvirt.VIR_NETWORK_UPDATE_COMMAND_ADD_LAST, name, address)
@@ -56,13 +56,18 @@ def release(host: Host, prefix: str) -> None:
                     _update(network, libvirt.VIR_NETWORK_UPDATE_COMMAND_DELETE, name, address)
 
 
-def addresses(host: Host) -> set[str]:
-    """The addresses that anybody has reserved in a network of the host."""
+def addresses(host: Host, but: str = "") -> set[str]:
+    """The addresses reserved in the host's networks, `but` for those with that prefix of names."""
     with explained("list of networks", host.name):
-        return {ip for network in host.connection.listAllNetworks() for ip in _names(network)}
+        return {
+            address
+            for network in host.connection.listAllNetworks()
+            for address, name in _names(network).items()
+            if not (but and name.startswith(but))
+        }
 
 
-def _virtual_ip(machine: Machine | None) -> str | None:
+def virtual_ip_of(machine: Machine | None) -> str | None:
     membership = machine.membership if machine else None
     return membership.virtual_ip if isinstance(membership, LoadBalancer) else None
 

@@ -29,7 +29,7 @@ REFRESH_SECONDS = 300.0
 """For volumes of others, which may be copies of images."""
 CONVERT_SECONDS = 3600.0
 
-_QCOW2_MAGIC = b"QFI\xfb"
+QCOW2_MAGIC = b"QFI\xfb"
 _DISK_KINDS: dict[str | None, DiskKind] = {"file": "file", "block": "block"}
 
 _FOLDERS = ("dir", "fs", "netfs", "vstorage")
@@ -230,10 +230,10 @@ def check_image(host: Host, base: Volume) -> None:
     # A thread that waits for a stream can block the other threads of its connection.
     with explained(f"volume {base.name}", host.name), closing(opened(host)) as connection:
         start, stream = io.BytesIO(), connection.newStream(0)
-        connection.storageVolLookupByPath(base.path).download(stream, 0, len(_QCOW2_MAGIC), 0)
+        connection.storageVolLookupByPath(base.path).download(stream, 0, len(QCOW2_MAGIC), 0)
         stream.recvAll(lambda _stream, content, target: target.write(content), start)
         stream.finish()
-    if start.getvalue() == _QCOW2_MAGIC:
+    if start.getvalue() == QCOW2_MAGIC:
         raise PlatformError(
             f"the image {base.pool}/{base.name} on {host.name} is a qcow2 file on a block device,"
             " which libvirt cannot convert",
@@ -282,9 +282,13 @@ def upload_image(host: Host, pool_name: str, file: Path, suffix: str) -> Volume:
     has_files = kind_of(there) in _FOLDERS
     # Releases up to 0.4.0 uploaded it unconverted, under the name without "-raw".
     name = image_name(file, suffix if has_files else f"-raw{suffix}")
-    found = find(host, pool_name, name)
-    if found is not None:
+    # libvirt cannot rename a volume, so another one marks an upload that has not ended.
+    unfinished = f"unfinished-{name}"
+    if find(host, pool_name, unfinished) is not None:
+        remove(host, pool_name, name)
+    elif (found := find(host, pool_name, name)) is not None:
         return found
+    upload(host, pool_name, unfinished, bytes(512))
     kind = "qcow2" if _is_qcow2(file) else "raw"
     with (
         nullcontext(file) if has_files or kind == "raw" else _as_raw(file) as upload_file,
@@ -296,8 +300,10 @@ def upload_image(host: Host, pool_name: str, file: Path, suffix: str) -> Volume:
             with upload_file.open("rb") as content:
                 _send(host, handle, content, size)
         except BaseException:
-            handle.delete(0)
+            with suppress(libvirt.libvirtError):
+                handle.delete(0)
             raise
+        remove(host, pool_name, unfinished)
         refresh(there)
         return _volume(pool_name, there.storageVolLookupByName(name))
 
@@ -404,4 +410,4 @@ def _digest(file: Path) -> str:
 
 def _is_qcow2(file: Path) -> bool:
     with file.open("rb") as content:
-        return content.read(len(_QCOW2_MAGIC)) == _QCOW2_MAGIC
+        return content.read(len(QCOW2_MAGIC)) == QCOW2_MAGIC
