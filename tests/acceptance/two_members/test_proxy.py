@@ -21,6 +21,7 @@ from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
 from support.processes import suspended
 from support.stack import Stack
+from support.stalled_clients import stalled_clients
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -106,10 +107,27 @@ def test_statistics_want_a_client_certificate(stack: Stack) -> None:
 
 
 @contextmanager
-def stalled_clients(place: tuple[str, int], count: int, sent: bytes = b"") -> Iterator[None]:
-    with ExitStack() as opened:
-        for _ in range(count):
-            opened.enter_context(socket.create_connection(place, DEADLINE)).sendall(sent)
+def silent_api(stack: Stack, machine: str) -> Iterator[None]:
+    """Patroni listens on another port, and its own accepts connections that nobody answers."""
+    member, file = members(stack).postgres[machine], stack.machine(machine) / "etc/patroni/z.yml"
+
+    def reload_patroni() -> None:
+        for pid in mains(stack, machine, "patroni"):
+            os.kill(pid, signal.SIGHUP)
+
+    def takes_the_port() -> bool:
+        with suppress(OSError):
+            undo.enter_context(socket.create_server((member.address, member.api_port)))
+            return True
+        return False
+
+    with ExitStack() as undo:
+        file.write_text(f"restapi: {{listen: '{member.address}:{member.api_port + 1}'}}")
+        undo.callback(reload_patroni)
+        undo.callback(file.unlink)
+        file.chmod(0o644)
+        reload_patroni()
+        eventually(takes_the_port, DEADLINE)
         yield
 
 
@@ -120,8 +138,9 @@ def test_idle_clients_silence_no_port(stack: Stack) -> None:
     assert balancer.api_port
     assert balancer.statistics_port
     for place in ((leader.address, leader.api_port), (balancer.address, balancer.api_port)):
-        with stalled_clients(place, 600):
-            assert PatroniClient(*place, balancer.operator).leads()
+        for sent in (b"", b"\x16"):  # the first byte of a TLS handshake
+            with stalled_clients(place, 600, sent):
+                eventually(PatroniClient(*place, balancer.operator).leads, 20)
     with stalled_clients((balancer.address, balancer.statistics_port), 600):
         assert servers.proxy.servers()
     with stalled_clients((balancer.address, balancer.port), 600), psycopg.connect(dsn) as session:
@@ -129,9 +148,7 @@ def test_idle_clients_silence_no_port(stack: Stack) -> None:
 
 
 def test_a_leader_with_a_silent_api_stays_while_it_has_its_lease(stack: Stack) -> None:
-    """Each client begins a TLS handshake, and so holds one of Patroni's workers for seconds."""
     name, dsn, logged = stack.leader(), stack.dsn(), log_from_now(stack)
-    leader = members(stack).postgres[name]
 
     def takes_writes() -> bool:
         with suppress(psycopg.OperationalError), psycopg.connect(dsn) as new:
@@ -140,7 +157,7 @@ def test_a_leader_with_a_silent_api_stays_while_it_has_its_lease(stack: Stack) -
 
     with (
         psycopg.connect(dsn, autocommit=True) as session,
-        stalled_clients((leader.address, leader.api_port), 700, sent=b"\x16"),
+        silent_api(stack, name),
     ):
         eventually(lambda: f"{KEPT} {name}" in logged(), DEADLINE)
         logged = log_from_now(stack)

@@ -65,6 +65,7 @@ slower read on from the new leader."""
 
 _LEADER_SECONDS, _COMMIT_SECONDS = 60.0, 15.0
 _NOMINATION_SECONDS = 2.0
+_API_SECONDS = 20.0
 _CLOSELY = 0.004
 
 _SENDERS = "SELECT pid, application_name FROM pg_stat_replication"
@@ -158,6 +159,14 @@ class Handover:
             path, body = "switchover", {"leader": member.name, **self._request["candidate"]}
         else:
             path, body = "restart", self._request["restart"]
+
+        try:  # the request itself may take minutes, and so would a connection that gets no answer
+            web_request(f"{member.api}/liveness", member.tls, timeout=_API_SECONDS)
+        except OSError as error:
+            raise Refused(
+                f"Patroni does not answer: {error}. Nothing was changed; look for a firewall, or"
+                " stop Patroni on that machine so that a standby takes over"
+            ) from error
 
         def ask() -> None:
             url = f"{member.api}/{path}"

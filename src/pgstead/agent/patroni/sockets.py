@@ -6,6 +6,7 @@ header's acknowledgement, four times in a promotion.
 
 A client gets a worker of the API only once it has sent something. Patroni has a fixed number of
 them, and each would wait for one idle client while the health checks queue behind all the others.
+Clients that stall later lose their workers, the oldest first, before none would be left.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ IDLE_SECONDS = 30
 MOST_IDLE = 256
 """Beyond these, the oldest is closed. Patroni's select(2) takes no descriptor above 1023."""
 
+MOST_SERVED = 24
+"""Fewer than `thread_pool_size` in api.yml."""
+
 _connect, _activate = socket.socket.connect, socketserver.TCPServer.server_activate
 
 
@@ -40,6 +44,7 @@ class _IdleClients:
         self._serve, self._poll, self._lock = serve, select.epoll(), threading.Lock()
         self._waiting: dict[int, tuple[socket.socket, Any, float]] = {}
         """By descriptor, oldest first: the connection, its peer, and when it is closed."""
+        self._served: list[socket.socket] = []
         threading.Thread(target=self._watch, name="idle clients", daemon=True).start()
 
     def __call__(self, connection: socket.socket, peer: Any) -> None:
@@ -56,12 +61,21 @@ class _IdleClients:
 
     def _dispatch(self) -> None:
         for descriptor, _ in self._poll.poll(0):
+            connection, peer = self._take(descriptor)
+            self._make_room_for(connection)
             with suppress(RuntimeError):  # the workers have ended, since Patroni stops
-                self._serve(*self._take(descriptor))
+                self._serve(connection, peer)
         for descriptor, (_, _, deadline) in list(self._waiting.items()):
             if len(self._waiting) <= MOST_IDLE and time.monotonic() < deadline:
                 break
             self._take(descriptor)[0].close()
+
+    def _make_room_for(self, connection: socket.socket) -> None:
+        """Only the reading ends, so a long request such as a switchover still gets its answer."""
+        self._served = [served for served in (*self._served, connection) if served.fileno() >= 0]
+        if len(self._served) > MOST_SERVED:
+            with suppress(OSError):  # the method of a TLS socket would also end its encryption
+                socket.socket.shutdown(self._served.pop(0), socket.SHUT_RD)
 
     def _take(self, descriptor: int) -> tuple[socket.socket, Any]:
         self._poll.unregister(descriptor)

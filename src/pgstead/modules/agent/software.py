@@ -60,6 +60,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.backup_task,
     upkeep.second_backup_task,
     upkeep.lost_clients_task,
+    upkeep.idle_clients_task,
     upkeep.lost_slots_task,
     upkeep.orphans_task,
     upkeep.subscriptions_task,

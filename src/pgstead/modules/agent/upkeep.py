@@ -46,6 +46,13 @@ def lost_clients_task(site: Site) -> Task | None:
     return Task(LOST_CLIENTS, "postgres/lost_clients.py", {"seconds": seconds})
 
 
+def idle_clients_task(site: Site) -> Task | None:
+    """It is worth neither a replaced machine, nor an agent of its own on one computer."""
+    if site.context.unreachable or site.context.facts.shares_kernel:
+        return None
+    return Task("idle-clients", "postgres/idle_clients.py")
+
+
 def lost_slots_task(site: Site) -> Task | None:
     if not isinstance(site.variables, PatroniServer) or not is_logical(site.variables.postgres):
         return None
