@@ -45,6 +45,9 @@ BEFORE, SLOWER, CHEAPER = "85d1c211", 0.3, 0.5
 REST = 20
 """Seconds after which the agents and load balancers of a healthy cluster poll less."""
 
+ARCHIVED = 60
+"""Seconds after which the last writes are in the archive (`archive_timeout`)."""
+
 STALL = 0.7
 """Seconds for which the leader's host stands still; the default limit is 1."""
 
@@ -191,10 +194,11 @@ def compared(earlier: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
     idle_before = idle(earlier, wanted.idle) if wanted.idle else []
     yield [replace(measure, what=f"before, {measure.what}") for measure in (*before, *idle_before)]
     cluster.says("up", "--yes")
+    after = outages_after_rest(cluster, fault, wanted.rounds)
     if wanted.idle:
         costs = idle(cluster, wanted.idle)
         yield [*costs, ratio("idle hosts: relative to before", costs[0], idle_before[0], CHEAPER)]
-    if after := outages_after_rest(cluster, fault, wanted.rounds):
+    if after:
         slower = after[0].median - before[0].median
         yield [*after, Measure(f"{fault}: the median is slower by", (slower,), "s", SLOWER)]
 
@@ -290,6 +294,7 @@ def idle_shares(cluster: Cluster, host: str, duration: int) -> dict[str, float]:
 def idle(cluster: Cluster, duration: int) -> list[Measure]:
     """The processor time of all hosts together, and of each service; the agents' memory."""
     cluster.rest()
+    time.sleep(ARCHIVED)
     with ThreadPoolExecutor() as pool:
         hosts = list(pool.map(lambda host: idle_shares(cluster, host, duration), cluster.hosts))
     services: dict[str, float] = defaultdict(float)

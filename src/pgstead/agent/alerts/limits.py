@@ -83,7 +83,7 @@ LATE_WAL = 150
 """How long a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
 
 SILENT_SCHEDULE = 180
-"""How long the schedule may be silent. It checks twice a minute, and a check may take one."""
+"""How long the schedule may be silent. It checks at least every 90 s, which may take 60."""
 
 STALLED_BACKUP = 900
 """How long a backup may go without progress."""

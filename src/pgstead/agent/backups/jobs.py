@@ -29,8 +29,8 @@ SECOND_TASK = "second-backup"
 
 _LOOK_SECONDS = 600
 
-_SKIPPED_LOOKS = 3
-"""In a row, on a standby that has nothing to do. Promoted, it stays within `SILENT_SCHEDULE`."""
+_STANDBYS_SKIPS, _LEADERS_SKIPS = 3, 2
+"""Looks that are left out in a row while nothing happens; both stay within `SILENT_SCHEDULE`."""
 
 
 class _BackupJobs:
@@ -96,22 +96,20 @@ def run_backup_schedule(agent: Agent, settings: Mapping[str, Any]) -> None:
         before, server = server, _ready_postmaster(agent.member.data)
         if server and server != before:
             due, retry, skips_left = 0.0, 1.0, 0
-        if time.monotonic() >= due and skips_left and _has_nothing_to_do(agent, jobs, peers):
+        skips_left = skips_left if agent.is_settled else 0
+        if time.monotonic() >= due and skips_left and not peers.have_news():
             due, skips_left = time.monotonic() + pause, skips_left - 1
         if time.monotonic() >= due:
+            had_jobs = bool(jobs.running)
             found = _look_and_start(agent, jobs, peers, settings["program"])
             silent = server and not found["answers"]
             pause = found["pause"]
             due = time.monotonic() + min(pause, retry if silent else pause)
             retry = min(2 * retry, pause) if silent else 1.0
-            is_calm = agent.is_settled_standby and not (silent or found["shared"].get("checking"))
-            skips_left = _SKIPPED_LOOKS if is_calm else 0
+            is_busy = silent or had_jobs or found["said"] or found["shared"].get("checking")
+            skips = _STANDBYS_SKIPS if agent.is_settled_standby else _LEADERS_SKIPS
+            skips_left = 0 if is_busy else skips
         agent.pause(1)
-
-
-def _has_nothing_to_do(agent: Agent, jobs: _BackupJobs, peers: PeerExchange) -> bool:
-    """A look starts an interpreter, and a standby only makes the checks that it is asked for."""
-    return agent.is_settled_standby and not jobs.running and not peers.have_news()
 
 
 def _ready_postmaster(data: str) -> str:

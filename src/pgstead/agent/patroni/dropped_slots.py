@@ -41,7 +41,7 @@ def run_lost_slots(agent: Agent, _settings: Mapping[str, Any]) -> None:
             for name in set(os.listdir(slots)) - held.keys() if server else ():
                 if not name.endswith(".tmp"):
                     held[name] = os.open(f"{slots}/{name}", os.O_RDONLY)
-        agent.pause(0.25)
+        agent.pause(1.0 if agent.is_settled_standby else 0.25)
 
 
 def _primary_postmaster(data: str) -> str:

@@ -148,7 +148,19 @@ def _etcd(variables: EtcdServer, context: Context, address: str, pair: KeyPair) 
         ),
         services=(service,),
     )
-    return combine(_programs(variables, context), own)
+    return combine(_programs(variables, context), own, _one_thread(context))
+
+
+def _one_thread(context: Context) -> Software:
+    """Beside PostgreSQL, from etcd's next start on. Patroni's few requests need no more.
+
+    With several, Go wakes further threads at each heartbeat, which only look for work.
+    """
+    if not (context.facts.shares_host and context.patroni_members):
+        return Software()
+    place = "/etc/systemd/system/etcd.service.d/pgstead-threads.conf"
+    text = "[Service]\nEnvironment=GOMAXPROCS=1\n"
+    return Software(files=(File(place, text, mode=0o644, on_change=OnChange.RELOAD),))
 
 
 def _certificates(pair: KeyPair) -> tuple[File, ...]:
