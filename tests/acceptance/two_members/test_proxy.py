@@ -138,9 +138,10 @@ def test_idle_clients_silence_no_port(stack: Stack) -> None:
     assert balancer.api_port
     assert balancer.statistics_port
     for place in ((leader.address, leader.api_port), (balancer.address, balancer.api_port)):
-        for sent in (b"", b"\x16"):  # the first byte of a TLS handshake
-            with stalled_clients(place, 600, sent):
-                eventually(PatroniClient(*place, balancer.operator).leads, 20)
+        with stalled_clients(place, 600):
+            assert PatroniClient(*place, balancer.operator).leads()
+        with stalled_clients(place, 600, b"\x16"):  # the first byte of a TLS handshake
+            eventually(PatroniClient(*place, balancer.operator).leads, 20)
     with stalled_clients((balancer.address, balancer.statistics_port), 600):
         assert servers.proxy.servers()
     with stalled_clients((balancer.address, balancer.port), 600), psycopg.connect(dsn) as session:
