@@ -61,13 +61,13 @@ servers: dev ## most features with real servers, also on three hosts and on Open
 production: dev ## the stack of docs/production.md on three hosts, with everything on
 	$(PYTEST) -m alone tests/acceptance/production
 
-# Emulated machines miss their deadlines if anything runs beside them.
 virtual: dev ## one virtual machine on libvirt: a standalone PostgreSQL server
 	$(PYTEST) -m 'virtual and not exhaustive' tests/e2e
 
 exhaustive: dev ## kills at every step, other releases of Debian, and other variants
 	$(PYTEST) $(PARALLEL) -m 'exhaustive and not virtual'
 
+# Emulated clusters miss their deadlines if anything runs beside them.
 machines: dev ## all virtual machines and images, those of `make virtual` included
 	$(PYTEST) -m virtual
 

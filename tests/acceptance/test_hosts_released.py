@@ -140,6 +140,7 @@ def test_a_leader_is_replaced_while_the_guard_is_half_installed(own_folder: Path
             assert ledger.lost() == ()
 
 
+@pytest.mark.exhaustive
 def test_a_stack_of_0_4_0_outlives_silent_apis_and_gets_the_new_patroni(own_folder: Path) -> None:
     old = released_command(own_folder, "85d1c211")
     if old is None:

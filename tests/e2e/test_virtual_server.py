@@ -38,7 +38,7 @@ def hypervisor(folder: Path) -> Iterator[Lab]:
 
 
 def test_a_server_boots_and_takes_a_write(hypervisor: Lab) -> None:
-    """The containers of `make servers` have built this image already."""
+    """The containers of `make servers` use the same image."""
     up(hypervisor, platform(usual_image(say=print, rootfs=True).image))
     assert_it_is_set_up(hypervisor)
 

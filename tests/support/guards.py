@@ -64,9 +64,8 @@ def printed_guards(output: str) -> list[Guard]:
 def selections_of_ci(script: str, makefile: str) -> list[Selection]:
     """Fails on any other way to select tests than by `-m` and paths."""
     assert not re.findall(r"\s-k|--deselect|--ignore(?!-missing)|PYTEST_ADDOPTS", script + makefile)
-    (targets,) = re.findall(r"for part in (.*); do", script)
     selections = []
-    for target in targets.split():
+    for target in re.findall(r"(?m)^(?:run|make) (\w+)", script):
         (recipe,) = re.findall(rf"(?m)^{target}:.*\n((?:\t.*\n)*)", makefile)
         for arguments in re.findall(r"\t\$\(PYTEST\)(.*)", recipe):
             option, expression, *patterns = shlex.split(arguments.replace("$(PARALLEL)", ""))

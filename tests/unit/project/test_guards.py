@@ -14,7 +14,7 @@ from support.guards import Guard, left_out, printed_guards, selections_of_ci
 
 COLLECT = ("--collect-only", "-q", "-p", "support.suites", "-p", "support.guards")
 
-SCRIPT = "for part in servers; do"
+SCRIPT = "run servers"
 MAKEFILE = """
 servers: dev
 \t$(PYTEST) $(PARALLEL) -m 'not (virtual or exhaustive)' tests/{a,b}
