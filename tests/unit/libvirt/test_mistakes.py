@@ -13,7 +13,9 @@ import yaml
 pytest.importorskip("libvirt")
 
 import pgstead
+from pgstead.engine.resource import Recorded
 from pgstead.errors import PgsteadError
+from pgstead.operations.session import open_session
 
 NODE = """<node>
 <network><name>default</name><forward/><ip address='192.168.122.1' prefix='24'><dhcp>
@@ -76,6 +78,21 @@ def test_what_cannot_work_is_refused(tmp_path: Path, mistake: dict[str, Any], wo
 )
 def test_a_doubt_is_one_warning(tmp_path: Path, mistake: dict[str, Any], words: str) -> None:
     assert warnings_of(tmp_path, **mistake).count(words) == 1
+
+
+def test_a_conflict_of_a_virtual_ip_in_service_holds_up_no_repair(tmp_path: Path) -> None:
+    with pytest.raises(PgsteadError, match="in use by the gateway"):
+        warnings_of(tmp_path, "192.168.122.1")
+    with open_session(tmp_path / "stack.yaml", command="up") as session:
+        for made in session.desired:
+            if made.kind == "machine":
+                session.state.record(
+                    Recorded(made.address, made.kind, made.values, place=made.place)
+                )
+        session.materials.save()
+    assert "in use by the gateway" in warnings_of(tmp_path, "192.168.122.1")
+    with pytest.raises(PgsteadError, match="in use by broadcasts"):
+        warnings_of(tmp_path, "192.168.122.255")
 
 
 def test_a_free_virtual_ip_and_a_raw_image_pass(tmp_path: Path) -> None:

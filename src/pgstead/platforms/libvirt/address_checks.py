@@ -8,11 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 
+from pgstead.engine.resource import Resource
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.platforms.libvirt import addresses, reservations
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.deployment import Deployment
+
+_KEEPALIVED = "file:/etc/keepalived/keepalived.conf"
 
 
 def check_interfaces(deployment: Deployment, host: Host, machine: Machine) -> Iterator[str]:
@@ -30,8 +33,9 @@ def check_interfaces(deployment: Deployment, host: Host, machine: Machine) -> It
         yield f"the gateway {nic.gateway} is outside {network}, so machines cannot reach it"
 
 
-def check_virtual_ip(deployment: Deployment, host: Host, machine: Machine) -> Iterator[str]:
-    """The same for a load balancer's virtual IP."""
+def check_virtual_ip(deployment: Deployment, host: Host, resource: Resource) -> Iterator[str]:
+    """The same for a load balancer's virtual IP. One that is in service holds up no repair."""
+    machine, record = resource.body, deployment.recorded().get(resource.address)
     if not (address := reservations.virtual_ip_of(machine)):
         return
     nic = deployment.networked(machine, host)[0]
@@ -44,11 +48,12 @@ def check_virtual_ip(deployment: Deployment, host: Host, machine: Machine) -> It
         str(network.broadcast_address): "broadcasts",
     }
     if address in users:
-        raise SpecError(
-            f"the virtual IP {address} is in use by {users[address]}",
-            hint=f"choose a free address in {network}",
-        ).about("virtual_ip")
-    if ip_address(address) not in network:
+        conflict = f"the virtual IP {address} is in use by {users[address]}"
+        advice = f"choose a free address in {network}"
+        if not record or record.values.get(_KEEPALIVED) != resource.values.get(_KEEPALIVED):
+            raise SpecError(conflict, hint=advice).about("virtual_ip")
+        yield f"{conflict}: {advice}"
+    elif ip_address(address) not in network:
         yield f"the virtual IP {address} is outside {network}: clients need a route to it"
     elif address in reservations.addresses(host, but=deployment.naming.reservation_prefix()):
         yield (

@@ -116,7 +116,7 @@ class LibvirtPlatform:
         for resource in (*created, *changed):
             with suppress(HostDown):
                 host = deployment.host(resource.place)
-                warnings += check_virtual_ip(deployment, host, resource.body)
+                warnings += check_virtual_ip(deployment, host, resource)
         return list(dict.fromkeys(warnings))
 
     def _check_shared_network(self, created: Sequence[Resource]) -> None:
