@@ -26,6 +26,7 @@ from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import status
 from pgstead.waiting import latest
 from support.stack import FEW_CHECKS, Stack, stack_in
+from support.stalled_clients import SSL_REQUEST, stalled_clients, stalled_logins
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -123,6 +124,14 @@ def test_connections_are_checked_when_even_the_reserve_is_used_up(cluster: Clust
     with pytest.raises(psycopg.OperationalError, match="too many clients"):
         cluster.connect("postgres")
     assert "all 27 connections" in cluster.stack.run("status", "stack.yaml", code=1).stdout
+
+
+def test_clients_that_stall_before_their_login_ends(cluster: Cluster) -> None:
+    server = cluster.connect().info
+    with stalled_logins((server.host, server.port), 30):
+        cluster.problem("of 27 connections are held by clients that have not completed a login")
+    with stalled_clients((server.host, server.port), 200, SSL_REQUEST):
+        assert "too many clients" in cluster.problem("does not answer a new session")
 
 
 def test_the_limits_of_a_role_and_of_a_database(cluster: Cluster) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from contextlib import suppress
 
 import psycopg
@@ -13,11 +12,9 @@ from support.hosts.lab import Lab
 from support.hosts.stacks import host_of
 from support.members import eventually, members
 from support.stack import Stack
-from support.stalled_clients import stalled_clients
+from support.stalled_clients import SSL_REQUEST, stalled_clients, stalled_logins
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
-
-SSL_REQUEST = struct.pack(">II", 8, 80877103)
 
 
 def test_idle_clients_do_not_fill_postgresql(lab: Lab, stack: Stack) -> None:
@@ -33,9 +30,24 @@ def test_idle_clients_do_not_fill_postgresql(lab: Lab, stack: Stack) -> None:
         count = 2 * int(str(servers.setting(name, "max_connections"))) + 100
         with stalled_clients((leader.address, leader.port), count, SSL_REQUEST):
             host = host_of(lab, stack, name)
-            eventually(lambda: "began no login" in host.run(*journal).stdout, 30)
+            eventually(lambda: "completed no login" in host.run(*journal).stdout, 30)
             eventually(takes_a_login, 20)  # sooner than authentication_timeout
         session.execute("SELECT txid_current()")
+
+
+@pytest.mark.exhaustive
+def test_clients_that_send_no_password_do_not_fill_postgresql(stack: Stack) -> None:
+    servers, name = members(stack), stack.leader()
+    leader = servers.postgres[name]
+    with servers.connection(name) as session:
+
+        def transactions() -> int:
+            return session.execute("SELECT FROM pg_locks WHERE locktype = 'virtualxid'").rowcount
+
+        with stalled_logins((leader.address, leader.port), 50):
+            assert transactions() > 40
+            eventually(lambda: transactions() < 15, 30)  # sooner than authentication_timeout
+            assert transactions() > 8
 
 
 @pytest.mark.exhaustive

@@ -114,6 +114,12 @@ def _check_connections(server: CheckedServer) -> Iterator[Finding]:
             f"{server.inspect('activity')} lists them: make the applications' pools smaller, or"
             " raise max_connections",
         )
+    elif used + (logins := server.facts.get("logins", 0)) >= NEARLY_ALL * most:
+        yield Finding(
+            f"{logins} of {most} connections are held by clients that have not completed a login",
+            "connections",
+            "`ps -f -C postgres` on its machine shows their addresses: stop those clients",
+        )
 
 
 def _check_connection_limits(server: CheckedServer) -> Iterator[Finding]:

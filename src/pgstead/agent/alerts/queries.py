@@ -34,7 +34,8 @@ SET LOCAL pg_stat_statements.track = none; SET LOCAL jit = off;
 SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '5s';
 SELECT encode(textsend(to_json(answer)::text), 'hex') FROM ({}) answer"""
 
-# A login that waits for a lock on a catalog is in pg_locks, but not yet in pg_stat_activity.
+# A login that waits for a password or for a lock on a catalog is in pg_locks. It is not yet in
+# pg_stat_activity, or since PostgreSQL 18 without a database.
 _SERVER_QUERY = f"""
 WITH activity AS MATERIALIZED (
   SELECT pid, backend_type = 'client backend' AS client, backend_type AS kind, usename AS role,
@@ -47,7 +48,7 @@ WITH activity AS MATERIALIZED (
 ), locks AS MATERIALIZED (
   SELECT *, to_jsonb(pg_locks) AS columns FROM pg_locks WHERE NOT granted
     OR mode IN ('ShareLock', 'AccessExclusiveLock') AND classid = 'pg_database'::regclass
-    OR mode = 'AccessExclusiveLock' AND relation < 16384
+    OR mode = 'AccessExclusiveLock' AND relation < 16384 OR locktype = 'virtualxid'
 ), waits AS MATERIALIZED (
   SELECT pid, locktype, mode, client IS NULL AS login, coalesce(CASE WHEN columns ? 'waitstart'
     THEN extract(epoch FROM now() - (columns ->> 'waitstart')::timestamptz) ELSE since END, 0)
@@ -66,7 +67,9 @@ SELECT pg_is_in_recovery() AS standby,
     ORDER BY seqno DESC LIMIT 1) AS read_only,
   ARRAY(SELECT one FROM (
     SELECT role, database, count(*), count(*) FILTER (WHERE state = 'idle') AS idle
-    FROM activity WHERE client GROUP BY 1, 2) one) AS users,
+    FROM activity WHERE client AND database IS NOT NULL GROUP BY 1, 2) one) AS users,
+  (SELECT count(DISTINCT pid) FROM locks LEFT JOIN activity USING (pid)
+    WHERE client IS NOT FALSE AND activity.database IS NULL AND pid <> pg_backend_pid()) AS logins,
   ARRAY(SELECT activity FROM activity WHERE open > 1 OR since > 1 AND state <> 'idle' OR age > 1e6
     OR pid IN (SELECT unnest(blockers) FROM blocked)) AS sessions,
   ARRAY(SELECT one FROM (SELECT * FROM waits LEFT JOIN blocked USING (pid)) one) AS waits,

@@ -1,4 +1,4 @@
-"""The task `idle-clients`: keeps connections that never begin a login from filling PostgreSQL.
+"""The task `idle-clients`: keeps connections that complete no login from filling PostgreSQL.
 
 Each has a process for all of `authentication_timeout`, and with about twice `max_connections`
 processes the server refuses everybody. A shorter timeout would also fail logins on a slow machine.
@@ -9,58 +9,81 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.daemon.tasks import Agent, task
 
-MOST_IDLE, IDLE_SECONDS = 32, 3.0
-"""So many may wait for longer than that; the older ones are ended."""
+
+class LoginStage(NamedTuple):
+    """At `most` so many may wait in it for longer than `seconds`; the older ones are ended."""
+
+    most: int
+    seconds: float
+
+
+STARTUP, PASSWORD = LoginStage(32, 3.0), LoginStage(8, 9.0)
+"""A client that is asked for its password already has one of `max_connections`."""
 
 
 @task("idle-clients")
 def run_idle_clients(agent: Agent, _settings: Mapping[str, Any]) -> None:
     clients = IdleClients(agent.member.data)
     while True:
-        with suppress(OSError):  # the server is down
-            if count := clients.end_surplus(time.monotonic()):
-                agent.log(f"closed {count} connections that began no login")
-        agent.pause(IDLE_SECONDS)
+        if count := clients.end_surplus(time.monotonic()):
+            agent.log(f"closed {count} connections that completed no login")
+        agent.pause(STARTUP.seconds)
 
 
 class IdleClients:
     """Those of the server with that data directory."""
 
     def __init__(self, data: str) -> None:
-        self._data = data
+        self._data, self._postmaster = data, "0"
         self._since: dict[str, float] = {}
-        self._named: set[str] = set()
+        self._logged_in: set[str] = set()
 
     def end_surplus(self, now: float) -> int:
         """Returns how many were ended."""
-        self._since = {pid: self._since.get(pid, now) for pid in self._waiting()}
-        idle = [pid for pid, since in self._since.items() if now - since >= IDLE_SECONDS]
-        surplus = sorted(idle, key=self._since.__getitem__)[:-MOST_IDLE]
+        stages = dict(self._waiting())
+        self._since = {pid: self._since.get(pid, now) for pid in stages}
+        idle = [pid for pid in stages if now - self._since[pid] >= stages[pid].seconds]
+        idle.sort(key=self._since.__getitem__)
+        surplus = []
+        for stage in (STARTUP, PASSWORD):
+            surplus += [pid for pid in idle if stages[pid] == stage][: -stage.most]
         for pid in surplus:
             with suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGTERM)  # as pg_terminate_backend() does
         return len(surplus)
 
-    def _waiting(self) -> list[str]:
+    def _waiting(self) -> Iterator[tuple[str, LoginStage]]:
         """A process has the postmaster's title until its client has sent the startup packet."""
-        pid = read_postmaster(self._data).pid
-        children = set(Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
-        self._named &= children
-        if len(children) <= MOST_IDLE or not os.path.samefile(self._data, f"/proc/{pid}/cwd"):
-            return []
-        waiting, title = [], Path(f"/proc/{pid}/cmdline").read_bytes()
-        for child in children - self._named:
-            with suppress(OSError):  # it has ended
-                if Path(f"/proc/{child}/cmdline").read_bytes() != title:
-                    self._named.add(child)
-                elif ") S " in Path(f"/proc/{child}/stat").read_text():  # not for a processor
-                    waiting.append(child)
-        return waiting
+        if not self._is_postmaster(self._postmaster):
+            self._postmaster = next(filter(self._is_postmaster, os.listdir("/proc")), "0")
+        pid = self._postmaster
+        children = set(_proc(f"{pid}/task/{pid}/children").split())
+        self._logged_in &= children
+        for child in children - self._logged_in:
+            title = _proc(f"{child}/cmdline")
+            stage = PASSWORD if title.endswith(") authentication") else STARTUP
+            if stage == STARTUP and title != _proc(f"{pid}/cmdline"):
+                self._logged_in.add(child)
+            elif ") S " in _proc(f"{child}/stat"):  # it waits, and not for a processor
+                yield child, stage
+
+    def _is_postmaster(self, pid: str) -> bool:
+        """In a container, its postmaster.pid has the last of its ids."""
+        with suppress(OSError):
+            if os.path.samefile(self._data, f"/proc/{pid}/cwd"):
+                ids = _proc(f"{pid}/status").partition("NSpid:")[2].partition("\n")[0]
+                return ids.endswith(f"\t{read_postmaster(self._data).pid}")
+        return False
+
+
+def _proc(name: str) -> str:
+    with suppress(OSError), open(f"/proc/{name}", encoding="latin-1") as file:
+        return file.read().rstrip("\0 ")
+    return ""
