@@ -5,6 +5,7 @@ They are two because OpenStack's user data has no room for this one.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -31,8 +32,12 @@ _SERVICES_PAUSE = 15.0
 @task("services")
 def run_services(agent: Agent, settings: Mapping[str, Any]) -> None:
     """`settings` name the own `machine`, and have the `units` of each machine on this host."""
+    every = [unit for units in settings["units"].values() for unit in units.values()]
+    is_well, starts = False, None
     while True:
-        is_well = agent.is_settled and _all_run(settings["units"].values())
+        before, starts = starts, _invocations(every)
+        is_unchanged = is_well and starts is not None and starts == before
+        is_well = agent.is_settled and (is_unchanged or _all_run(every))
         for machine, units in settings["units"].items():
             CAUSES[machine] = (
                 {} if is_well else causes_of(agent.member, machine, units, settings["machine"])
@@ -40,10 +45,17 @@ def run_services(agent: Agent, settings: Mapping[str, Any]) -> None:
         agent.pause(_SERVICES_PAUSE)
 
 
-def _all_run(machines: Iterable[Mapping[str, str]]) -> bool:
+def _invocations(units: Iterable[str]) -> list[str] | None:
+    """The ids of the units' starts. systemd removes a unit's link when it stops or fails."""
+    with suppress(OSError):
+        return [os.readlink(f"/run/systemd/units/invocation:{unit}") for unit in units]
+    return None
+
+
+def _all_run(units: Iterable[str]) -> bool:
     """One program asks for the units of all machines."""
     with suppress(OSError):
-        states = unit_states({unit: unit for units in machines for unit in units.values()})
+        states = unit_states({unit: unit for unit in units})
         return all(service.state == RUNNING for service in states)
     return False
 

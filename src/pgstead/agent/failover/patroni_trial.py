@@ -6,6 +6,7 @@ URL with Patroni's client, and prints the errors by URL, as JSON.
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import re
@@ -39,4 +40,6 @@ def _errors(configuration: str, *urls: str) -> dict[str, str]:
 
 
 if __name__ == "__main__":
+    gc.disable()  # the imports leave no garbage, and the process ends with them
     print(json.dumps(_errors(*sys.argv[1:])))
+    gc.freeze()

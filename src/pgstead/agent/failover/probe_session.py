@@ -24,6 +24,14 @@ class ProbeSession(SqlSession):
 
     _login: int | None = None
     _login_began, _polling = 0.0, _POLLING_WRITING
+    _prepared = ""
+
+    def repeated_rows(self, query: str) -> list[list[str]]:
+        """For the query that a probe keeps asking: to plan it costs more than to run it."""
+        if query != self._prepared:
+            self.rows(f"DEALLOCATE ALL; PREPARE probe AS {query}")
+            self._prepared = query
+        return self.rows("EXECUTE probe")
 
     @property
     def is_logging_in(self) -> bool:
@@ -37,7 +45,7 @@ class ProbeSession(SqlSession):
 
     def close(self) -> None:
         libpq_functions().PQfinish(self._login)
-        self._login = None
+        self._login, self._prepared = None, ""
         super().close()
 
     def _log_in(self, options: dict[str, str]) -> int | None:

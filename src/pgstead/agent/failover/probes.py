@@ -137,7 +137,7 @@ class CommitProbe(Probe):
         self._is_large_lost = False
         if asked - self._own.advanced < self.interval / 2:
             return
-        if session.rows(_SESSIONS_WAIT):
+        if session.repeated_rows(_SESSIONS_WAIT):
             session.rows(TRIAL_COMMIT)
         elif asked - self._large_passed > _LARGE_PAUSE:
             self._is_large_lost = True
@@ -218,7 +218,7 @@ class FollowerProbe(Probe):
     followed = 0.0
 
     def _ask(self, session: ProbeSession, asked: float) -> None:
-        rows, own = session.rows(_FOLLOWER_QUERY), self.member.address
+        rows, own = session.repeated_rows(_FOLLOWER_QUERY), self.member.address
         if rows and f"host={own}" in rows[0][0].split() and rows[0][1] == own:
             self.followed = asked
 
@@ -244,7 +244,7 @@ class OwnProbe(Probe):
         return 0.0 if is_stalled else now - self._steady_since
 
     def _ask(self, session: ProbeSession, asked: float) -> None:
-        ((recovering, received, replayed, sender, age),) = session.rows(_OWN_QUERY)
+        ((recovering, received, replayed, sender, age),) = session.repeated_rows(_OWN_QUERY)
         standby, now = recovering == "t", time.monotonic()
         self._steady_since, self._last_answer = now - self.steady(now), now
         if (received, replayed) != self._positions:
