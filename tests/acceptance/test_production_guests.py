@@ -15,18 +15,21 @@ import pytest
 pytest.importorskip("libvirt")
 
 import libvirt
+import psycopg
 
 from pgstead.waiting import wait
 from support import containers
+from support.ledger import writing
 from support.libvirt import Libvirtd, libvirtd
-from support.members import session_of
+from support.members import members, session_of
 from support.openstack.door import door
 from support.openstack.hypervisor import MEMORY, Hypervisor, booting
 from support.openstack.lab import Lab
 from support.openstack.project import GATEWAY, NAME, Project, project_in
 from support.production import Production, in_production, page_stack_file
 from support.production_steps import STEPS
-from support.stack import LONG_STALL, Stack
+from support.stack import LONG_STALL, Stack, stack_in
+from support.stalled_clients import stalled_clients
 
 pytestmark = [
     pytest.mark.real,
@@ -149,6 +152,37 @@ def production(request: pytest.FixtureRequest) -> Iterator[Production]:
         with in_production(Path(folder), platform, page_stack_file()) as running:
             yield running
         running.stack.run("destroy", "--yes", "--delete-data")
+
+
+def test_a_cluster_from_user_data_outlives_idle_clients_and_its_leader(
+    openstack_lab: Lab, own_folder: Path
+) -> None:
+    """The other steps need a way into the servers."""
+    with (
+        on_openstack(containers.unpacked(), openstack_lab) as cloud,
+        stack_in(own_folder, "t-user-data", environment=cloud.environment, deadline=1200) as stack,
+    ):
+        document: dict[str, Any] = {"cluster": {"postgres": {}, "load_balancer": {}}}
+        cloud.adapt(document)
+        stack.write(document["cluster"], platform=document["platform"] | {"delivery": "user_data"})
+        stack.up()
+        assert stack.plan() == {}
+        name, dsn = stack.leader(), stack.dsn("--for", "libpq", "--with-password")
+        with patch.dict(os.environ, stack.environment):
+            servers = members(stack)
+        leader, balancer = servers.postgres[name], servers.balancer
+        with writing(dsn) as ledger:
+            with (
+                stalled_clients((leader.address, leader.api_port), 400),
+                stalled_clients((balancer.address, balancer.port), 400),
+                psycopg.connect(dsn) as session,
+            ):
+                session.execute("SELECT pg_sleep(20)")  # longer than three failed checks
+                ledger.goes_on()
+            assert ledger.errors == []
+            cloud.power_off(stack, name)
+            ledger.goes_on(rows=10)
+            assert ledger.lost() == ()
 
 
 @pytest.mark.parametrize("step", STEPS)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
@@ -27,6 +27,7 @@ from pgstead.image.cache import usual_image
 from support import oci, seed_systems, virtual
 from support import registry as registries
 from support.libvirt import Libvirtd
+from support.members import eventually
 from support.registry import Registry, registry
 from support.seed_systems import (
     ADDRESSES,
@@ -37,6 +38,7 @@ from support.seed_systems import (
     SERVICES,
     SHARED,
 )
+from support.stalled_clients import stalled_clients
 from support.virtual import Lab, lab
 
 REASONS = [why for why in (virtual.why_not(), registries.why_not(), oci.why_not()) if why]
@@ -181,6 +183,14 @@ def test_postgresql_of_its_own_runs_from_its_image(up: Lab, images: Registry) ->
     names = x509.load_pem_x509_certificate(certificate.encode()).extensions
     found = names.get_extension_for_class(x509.SubjectAlternativeName).value
     assert "postgres.local" in found.get_values_for_type(x509.DNSName)
+
+
+def test_idle_clients_of_a_server_in_a_container_are_closed(up: Lab) -> None:
+    with ExitStack() as clients:
+        with up.daemon.network():
+            clients.enter_context(stalled_clients((up.address("single"), 5432), 40))
+        journal = ("single", "journalctl", "--unit=*agent*")
+        eventually(lambda: "completed no login" in up.says(*journal), 60)
 
 
 @pytest.mark.parametrize("machine", MACHINES)

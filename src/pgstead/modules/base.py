@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from types import MappingProxyType
 from typing import Protocol
 
@@ -150,6 +151,14 @@ class Materials(Protocol):
         """Keep a value for later runs; it is forgotten unless each run keeps it again."""
 
 
+class Edition(Enum):
+    """An unreachable machine keeps the files that it was created with: others would replace it."""
+
+    CURRENT = auto()
+    OF_0_4_0 = auto()
+    FIRST = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Context:
     """Everything a module may depend on besides its own variables.
@@ -171,8 +180,7 @@ class Context:
     `tuned` is whether the stack has servers, and all of them have sized settings.
     `other_site` is that of the stack's cluster; with `starts_following`, a new one copies it.
     `recorded_values` are those that the state has of a resource; none for a new one.
-    `former_first_boot` is whether this unreachable machine keeps the texts that an earlier release
-    created it with, since today's would replace it.
+    `edition` is that of this machine's files.
     """
 
     facts: Facts
@@ -200,4 +208,12 @@ class Context:
     other_site: OtherSite | None = None
     starts_following: bool = False
     recorded_values: Callable[[str], Mapping[str, object]] = lambda _address: {}
-    former_first_boot: bool = False
+    edition: Edition = Edition.CURRENT
+
+    @property
+    def is_current(self) -> bool:
+        return self.edition is Edition.CURRENT
+
+    @property
+    def former_first_boot(self) -> bool:
+        return self.edition is Edition.FIRST

@@ -5,7 +5,7 @@ blueprint = build(stack, Context(facts, materials))
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import MappingProxyType
@@ -20,7 +20,7 @@ from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.agent.software import agent_software, hook_settings, left_out
 from pgstead.modules.agent.tasks import Site
 from pgstead.modules.authorities import shared_with_roles, with_internal
-from pgstead.modules.base import Context
+from pgstead.modules.base import Context, Edition
 from pgstead.modules.checks import (
     Built,
     check_agreement,
@@ -83,14 +83,14 @@ class Blueprint:
     variables: Mapping[str, Issuing] = field(default_factory=dict, repr=False, compare=False)
 
 
-def build(stack: Stack, context: Context, former: Collection[str] = ()) -> Blueprint:
+def build(stack: Stack, context: Context, former: Mapping[str, Edition] | None = None) -> Blueprint:
     """The machines and outputs of all modules. Raises `SpecError` and `MissingSoftware`.
 
-    The machines named in `former` are built with `Context.former_first_boot`.
+    The machines named in `former` get those editions of their files.
     """
     stack = _with_spellings(stack)
     with stack.located():
-        return _blueprint(stack, context, former)
+        return _blueprint(stack, context, former or {})
 
 
 def _with_spellings(stack: Stack) -> Stack:
@@ -104,7 +104,7 @@ def _with_spellings(stack: Stack) -> Stack:
     return replace(stack, source=replace(stack.source, aliases={**stack.source.aliases, **aliases}))
 
 
-def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Blueprint:
+def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) -> Blueprint:
     in_user_data = getattr(stack.platform, "delivery", None) == "user_data"
     unreachable = is_unreachable(stack.platform)
     context = replace(
@@ -125,10 +125,10 @@ def _blueprint(stack: Stack, context: Context, former: Collection[str]) -> Bluep
     )
     made = []
     for module in modules:
-        own = replace(context, former_first_boot=resolver.name(module) in former)
+        own = replace(context, edition=former.get(resolver.name(module), Edition.CURRENT))
         made.append(_built(stack, module, resolver, parsed, own))
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
-    built = _with_agents(stack, built, context)
+    built = _with_agents(stack, built, context, former)
     machines = [one.machine for one in built]
     built = [one.with_software(on_call_software(stack, one, machines, context)) for one in built]
     check_nics(stack, built)
@@ -296,7 +296,9 @@ def _with_snapshots(built: Sequence[Built], context: Context) -> Sequence[Built]
     ]
 
 
-def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequence[Built]:
+def _with_agents(
+    stack: Stack, built: Sequence[Built], context: Context, former: Mapping[str, Edition]
+) -> Sequence[Built]:
     """Add the agent to each machine with PostgreSQL. Its tasks know of the other machines."""
     machines = [one.machine for one in built]
 
@@ -304,7 +306,9 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
         machine, variables = one.machine, one.variables
         if not isinstance(variables, PatroniServer | PostgresServer):
             return one
-        site = Site(stack, replace(context, module=one.module.key), variables, machine, machines)
+        edition = former.get(machine.name, Edition.CURRENT)
+        own = replace(context, module=one.module.key, edition=edition)
+        site = Site(stack, own, variables, machine, machines)
         # Patroni's hooks get their settings before an update writes the hooks.
         software = combine(hook_settings(site), machine.software, agent_software(site))
         if without := left_out(site):

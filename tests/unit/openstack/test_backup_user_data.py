@@ -93,7 +93,8 @@ def test_beside_large_programs_tasks_are_left_out_with_a_warning(
     blueprint = built(**more)
     member = member_of(blueprint)
     assert_fits_with_its_guard(member)
-    assert tasks_of(member) | {"backup"} == {*FORMER_SERVICES, "succession", "readiness"}
+    always = {"succession", "readiness", "lease", "idle-clients"}
+    assert tasks_of(member) | {"backup"} == {*FORMER_SERVICES, *always}
     assert ("backup" in tasks_of(member)) == ("backup" in more)
     assert [one for one in blueprint.warnings if "runs without failover" in one]
     assert "user data has no room" in obstacle(blueprint.timings[0].settings)

@@ -14,6 +14,7 @@ pytest.importorskip("openstack")
 
 from pgstead.engine.resource import Recorded
 from pgstead.machine import unmarked
+from pgstead.modules.base import Edition
 from pgstead.modules.build import build
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.guests.attributes import IMAGE, SOFTWARE
@@ -49,9 +50,9 @@ def session(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Session
         yield opened
 
 
-def record_as_released(session: Session) -> None:
+def record_as_released(session: Session, edition: Edition = Edition.FIRST) -> None:
     """Record all machines with the texts of an earlier release."""
-    names = {one.name for one in session.machines}
+    names = {machine.name: edition for machine in session.machines}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("pgstead.modules.build.build", lambda *given: build(*given[:2], names))
         session.invalidate("machines")
@@ -104,6 +105,17 @@ def test_machines_of_an_earlier_release_are_not_replaced(session: Session) -> No
     assert is_corrected(session) == (False, False, False)
     script = text(session, BALANCER, "/pgbouncer-from-postgresql")
     assert hashlib.sha256(script.encode()).hexdigest()[:12] == "2fa9c9f87869"
+
+
+def test_idle_clients_are_kept_out_wherever_that_replaces_no_machine(session: Session) -> None:
+    assert "req.len gt 0" in text(session, BALANCER, "/haproxy.cfg")
+    assert "lua.lease" in text(session, BALANCER, "/haproxy.cfg")
+    assert "change_sockets" in text(session, MEMBER, "/sitecustomize.py")
+    record_as_released(session, Edition.OF_0_4_0)
+    session = again(session)
+    assert not replaced(session)
+    assert is_corrected(session) == (True, True, True)
+    assert "req.len gt 0" not in text(session, BALANCER, "/haproxy.cfg")
 
 
 @pytest.mark.parametrize("values", [{SOFTWARE: "other"}, {IMAGE: "other"}])

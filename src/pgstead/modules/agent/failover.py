@@ -47,7 +47,7 @@ def succession_task(site: Site) -> Task | None:
 def lease_task(site: Site) -> Task | None:
     """Skip it if it would replace the machine, or start an agent on `local` only for this."""
     variables, context = site.variables, site.context
-    if not isinstance(variables, PatroniServer) or context.unreachable:
+    if not isinstance(variables, PatroniServer) or not context.is_current:
         return None
     if context.facts.shares_kernel and not is_logical(variables.postgres):
         return None

@@ -48,10 +48,8 @@ def lost_clients_task(site: Site) -> Task | None:
 
 def idle_clients_task(site: Site) -> Task | None:
     """It is worth neither a replaced machine, nor an agent of its own on one computer."""
-    if site.context.unreachable or site.context.facts.shares_kernel:
+    if not site.context.is_current or site.context.facts.shares_kernel:
         return None
-    if not isinstance(site.variables, PatroniServer) and site.variables.postgres_image:
-        return None  # the container's processes have ids of their own
     return Task("idle-clients", "postgres/idle_clients.py")
 
 

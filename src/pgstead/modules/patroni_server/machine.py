@@ -323,7 +323,7 @@ def _with_site(
     files = {module: agent.source("patroni/customization.py")}
     recorded = context.recorded_values(f"machine.{variables.name}")
     began_without = recorded and f"file:{module}" not in recorded
-    if context.unreachable or (context.facts.shares_kernel and began_without):
+    if not context.is_current or (context.facts.shares_kernel and began_without):
         return service, Software()
     if context.facts.shares_kernel:
         service = replace(service, environment={**service.environment, "PYTHONPATH": path(folder)})

@@ -212,11 +212,11 @@ def _steady_port(variables: PostgresLoadBalancer, context: Context) -> int:
 
 
 def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File]:
-    """HAProxy's Lua scripts. Most are not worth replacing a machine that pgstead cannot reach."""
-    haproxy, is_reachable = variables.haproxy, not context.unreachable
+    """HAProxy's Lua scripts."""
+    haproxy, is_current = variables.haproxy, context.is_current
     checked = "primary_checks" if haproxy.members else "primary"
-    hands_over = is_reachable and haproxy.statistics.enabled
-    suspends_checks = is_reachable and haproxy.read_only.enabled and bool(haproxy.members)
+    hands_over = is_current and haproxy.statistics.enabled
+    suspends_checks = is_current and haproxy.read_only.enabled and bool(haproxy.members)
     # Keeps what HAProxy itself does not keep across a reload, and closes ports.
     yield _lua(
         RELOAD,
@@ -232,15 +232,20 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
     if suspends_checks:
         # Spares the members the checks that can only fail.
         yield _lua(CHECKS)
-    if is_reachable and haproxy.read_only.enabled:
+    if haproxy.read_only.enabled and not context.unreachable:
         # Lets pgstead drain a standby.
         readers = "read_only_checks" if haproxy.members else "read_only"
-        yield _lua(READERS, checked=readers, fallback=haproxy.read_only.fallback == "primary")
+        yield _lua(
+            READERS,
+            checked=readers,
+            fallback=haproxy.read_only.fallback == "primary",
+            suspends_checks=suspends_checks,
+        )
     if _pooler_way(variables, context) is not None:
         # Holds the pooler's new connections until a leader answers.
         yield _lua(POOLER_SCRIPT, checked=checked, socket=path(POOLER_SOCKET))
     length = grace(haproxy.timings)
-    if (is_reachable and length) or (hands_over and haproxy.checks.fall > 1):
+    if (is_current and length) or (hands_over and haproxy.checks.fall > 1):
         # Keeps the sessions of a leader whose Patroni alone does not answer.
         yield _lua(
             GRACE,
@@ -314,15 +319,15 @@ def _configuration(
         addresses.append((virtual_address, " transparent"))
     verified = f"verify required ca-file {ca} crt {client}"
     check_server, read_downinter = f"check check-ssl port {API_PORT} {verified}", ""
-    if not context.unreachable:  # not worth replacing a machine for
+    if context.is_current:
         check_server += f" {RESUMED}"
         if haproxy.timings.downinter < haproxy.timings.inter:
             read_downinter = haproxy.checks.inter
     return render(
         "pgstead.modules.postgres_load_balancer",
         "haproxy.cfg.j2",
-        quiet=not context.unreachable,  # not worth replacing a machine for
-        side_connections=0 if context.unreachable else SIDE_CONNECTIONS,
+        quiet=context.is_current,
+        side_connections=SIDE_CONNECTIONS if context.is_current else 0,
         takes_leases=GRACE in scripts,
         checks_state=not context.former_first_boot,
         address=address,
@@ -369,7 +374,7 @@ def _configuration(
 
 def _members(haproxy: HAProxy, context: Context) -> tuple[str, ...]:
     """The networks from which a leader's machine holds the clients during a handover."""
-    return () if context.unreachable else tuple(as_network(one.ip) for one in haproxy.members)
+    return tuple(as_network(member.ip) for member in haproxy.members) if context.is_current else ()
 
 
 def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str, int]]:

@@ -76,7 +76,6 @@ def virtual_ip_software(
         verdict=path(VERDICT),
         lifetime=LIFETIME,
     )
-    is_reachable = not context.unreachable  # cheaper checks are not worth replacing a machine for
     lua = render(
         "pgstead.agent",
         "load_balancer/virtual_ip.lua.j2",
@@ -85,7 +84,7 @@ def virtual_ip_software(
         hexadecimal=ip_address(virtual).packed.hex() if six else "",
         port=variables.haproxy.port,
         others=others,
-        is_reachable=is_reachable,
+        is_current=context.is_current,
         patience=_patience(variables.haproxy.checks),
     )
     serves = call(SCRIPT, "serves", bracketed(address), str(port))
@@ -109,7 +108,7 @@ def virtual_ip_software(
                 "load_balancer/virtual-ip.sh.j2",
                 run=path(RUN),
                 serves=" ".join(map(word, serves)),
-                is_reachable=is_reachable,
+                is_current=context.is_current,
                 endpoint=f"{bracketed(address)}:{port}",
                 virtual=virtual,
                 version=ip_address(virtual).version,

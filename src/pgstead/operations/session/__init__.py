@@ -33,7 +33,7 @@ from pgstead.errors import (
     SpecError,
     StateError,
 )
-from pgstead.modules.base import Backups, Context, Facts
+from pgstead.modules.base import Backups, Context, Edition, Facts
 from pgstead.operations import platforms
 from pgstead.operations.journal import Journal, take_over
 from pgstead.operations.session import addresses
@@ -121,7 +121,7 @@ class Session:
     """About clients that an apply has cut off. `up` shows them once its progress has ended."""
     _added_warnings: list[str] = field(default_factory=list, init=False)
     _are_addresses_settled: bool = field(default=False, init=False)
-    _former_first_boots: set[str] = field(default_factory=set, init=False)
+    _editions: dict[str, Edition] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
         if isinstance(self.stack, spec.Stack):
@@ -190,7 +190,7 @@ class Session:
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
         )
-        made = build(self.stack, context, self._former_first_boots)
+        made = build(self.stack, context, self._editions)
         redaction.remember(self.materials.secrets() | made.secrets)
         self.is_built = True
         return made
@@ -312,21 +312,21 @@ class Session:
     def _machine_resources(self) -> Sequence[Resource]:
         """A machine keeps an earlier release's first boot only if that avoids its replacement."""
 
-        def built_with(former: set[str]) -> Sequence[Resource]:
-            if former != self._former_first_boots:
-                self._former_first_boots = former
+        def built_with(former: dict[str, Edition]) -> Sequence[Resource]:
+            if former != self._editions:
+                self._editions = former
                 self.invalidate("machines")
             return self.platform.resources_of(self.machines, self.materials.digest)
 
-        machines = built_with(self._former_first_boots)
+        machines = built_with(self._editions)
         if not self.facts.alone:
             return machines
         from pgstead.platforms.guests.attributes import outdated  # noqa: PLC0415 - start-up time
 
         recorded = self.state.recorded()
-        if differing := outdated(machines, recorded):
-            tried = self._former_first_boots | differing
-            return built_with(tried - outdated(built_with(tried), recorded))
+        for edition in (Edition.OF_0_4_0, Edition.FIRST, Edition.CURRENT):
+            if differing := outdated(machines, recorded):
+                machines = built_with(self._editions | dict.fromkeys(differing, edition))
         return machines
 
     @property

@@ -34,7 +34,7 @@ from pgstead.platforms.openstack.names import FILES
 LIMIT = 65_535
 """The most bytes of user data, in base64, that Nova accepts (its API's schema of servers)."""
 
-MOST_ITEMS = 80
+MOST_ITEMS = 86
 """Of metadata, for files. With these and full user data, a request stays below the 112 kB that Nova
 accepts (`max_request_body_size`)."""
 

@@ -4,6 +4,7 @@
 -- At the first doubt about the leader, all checks run again, well before a standby is promoted.
 
 local LOOK = 150 -- milliseconds between two looks at the leader
+local EARLY = 20 -- milliseconds; a look that is due so soon is left out
 local CALM = 5 -- seconds without a doubt before checks are suspended
 
 local suspended = { primary_checks = {}, read_only_checks = {} } -- by the server's name
@@ -12,10 +13,17 @@ local doubted_at
 -- Whether every member has a suspended check. Other scripts have little to look for then.
 all_is_well = false
 
--- A pause that is repeated for up to a second while all is well: statistics are costly to read.
+-- Milliseconds. Scripts that sleep so long wake HAProxy's threads once for all of them.
+function until_next_look()
+  local time = core.now()
+  return LOOK - (time.sec * 1000 + time.usec // 1000 + EARLY) % LOOK + EARLY
+end
+
+-- A pause that lasts up to a second while all is well: statistics are costly to read.
 function rest(milliseconds)
-  for _ = 1, 1000 // milliseconds do
-    core.msleep(milliseconds)
+  if not all_is_well then return core.msleep(milliseconds) end
+  for _ = 1, 1000 // LOOK do
+    core.msleep(until_next_look())
     if not all_is_well then return end
   end
 end
@@ -99,6 +107,6 @@ core.register_task(function()
   for count = 1, math.maxinteger do
     -- An error would end this task, and leave the checks suspended for ever.
     if not pcall(look, count % 3 == 0) then doubt_leader() end
-    core.msleep(LOOK)
+    core.msleep(until_next_look())
   end
 end)

@@ -49,6 +49,6 @@ end)
 core.register_task(function()
   while true do
     apply()
-    core.msleep(500)
+    rest(500)
   end
 end)

@@ -57,7 +57,7 @@ local function reason()
   local heard_now = core.backends.balancers:get_stats().act
   if heard_now < heard_before then doubts = 3 end
   heard_before = heard_now
-  if doubts == 0 and all_is_well then return nil, 0.1 end -- see checks.lua
+  if doubts == 0 and all_is_well then return nil, until_next_look() / 1000 end -- see checks.lua
   local is_handover = writers_wait and writers_wait() -- see leader.lua
   if doubts == 0 and (is_handover or core.backends.primary:get_stats().act > 0) then return nil, 0.1 end
   local tried = {}
