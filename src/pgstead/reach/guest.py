@@ -36,6 +36,9 @@ LATE = "pgstead-late"
 SAY_LATE = f"code=$?; [ $code = {TIMED_OUT} ] && echo {LATE} >&2"
 """Follows a bounded command in a shell; the exit code is in `$code` then."""
 
+_LONGEST_WORD = 120
+"""In a message. A longer one is an encoded request."""
+
 _CURSOR = "-- cursor: "
 _NAME = re.compile(r"[A-Za-z0-9@_.:-]+")
 
@@ -227,8 +230,9 @@ def described(files: Sequence[Text]) -> str:
 
 def late(machine: str, argv: Sequence[str], seconds: float) -> PlatformError:
     """The error for a command that did not end in time."""
+    words = (word if len(word) <= _LONGEST_WORD else "..." for word in named(argv))
     return PlatformError(
-        f"on machine {machine}, {shlex.join(named(argv))} did not end within {seconds:g} s",
+        f"on machine {machine}, {shlex.join(words)} did not end within {seconds:g} s",
         hint="run it there by hand to see what it waits for",
     )
 

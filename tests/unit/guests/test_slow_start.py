@@ -40,6 +40,27 @@ def test_a_queued_service_is_not_restarted_because_an_answer_was_late() -> None:
     assert not [argv for argv in reach.ran if "restart" in argv]
 
 
+def test_a_machine_may_take_minutes_to_answer_while_its_services_start() -> None:
+    class Slow(DummyGuest):
+        needs = 0
+
+        def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
+            assert timeout >= self.needs, argv
+            if "list-jobs" in argv:
+                self.running.add("thing.service")
+                self.needs = 0
+            return super().run(argv, timeout=timeout)
+
+    wanted, reach = conventional(machine()), Slow()
+    guest = RunningMachine(wanted, "a cloud", reach)
+    lay_down(guest, {}, ())
+    reach.running.clear()
+    reach.needs = 200
+    inside = attributes.inside(wanted, str, sees_inside=True)
+    settle(guest, attributes.machine_resource(wanted, inside, {}))
+    assert reach.needs == 0
+
+
 def test_one_command_waits_for_a_port() -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))

@@ -123,10 +123,10 @@ def look(
     return Seen(**found)
 
 
-def missing_disk(reach: Reach, machine: Machine) -> str:
+def missing_disk(reach: Reach, machine: Machine, seconds: float = DISK_SECONDS) -> str:
     """Which disk of a virtual machine is not mounted, and what to do; empty if none."""
     data = [f"directory:{one.path}" for one in machine.software.directories if one.data]
-    return _not_mounted(look(reach, data, seconds=DISK_SECONDS)) if data else ""
+    return _not_mounted(look(reach, data, seconds=seconds)) if data else ""
 
 
 def _not_mounted(seen: Seen) -> str:
@@ -151,14 +151,16 @@ def observed(
     keys: Iterable[str],
     digest: Any,
     disks: Mapping[str, Given] = MappingProxyType({}),
+    *,
+    seconds: float = SECONDS,
 ) -> Present:
     """The values of those keys, as `platforms.software` names them; Unknown where unreachable.
 
     Also those of `disks`, by their keys, where the machine uses less than the disk has.
     """
-    wanted = list(keys)
+    wanted, mounts = list(keys), {disk.mount for disk in disks.values()}
     try:
-        seen = look(reach, wanted, {one.mount for one in disks.values()}, trials=of_machine(target))
+        seen = look(reach, wanted, mounts, seconds, of_machine(target))
     except PgsteadError as error:
         return Present(dict.fromkeys(wanted, Unknown(error.message)))
     if seen.unmounted:  # folders that seem to be gone must not be created on the mount point

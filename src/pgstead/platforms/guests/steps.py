@@ -21,6 +21,9 @@ from pgstead.waiting import wait
 
 BOOT_SECONDS = 120.0
 
+ANSWER_SECONDS = 300.0
+"""For a machine whose services are starting. To ask again would only add to its load."""
+
 SHUTDOWN_SECONDS = 120.0
 """For a guest to shut down, in addition to the time that its services may need to stop."""
 
@@ -107,10 +110,11 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
     if guest.reach is None:
         return
     keys = [key for key in resource.attributes if is_inside(key)]
-    seen = inside.observed(guest.reach, resource, keys, _no_digest).values
+    look = partial(inside.observed, guest.reach, resource, keys, _no_digest, seconds=ANSWER_SECONDS)
+    seen = look().values
     if any(isinstance(value, Unknown) or value == STOPPED for value in seen.values()):
         _await_boot(guest)
-        seen = inside.observed(guest.reach, resource, keys, _no_digest).values
+        seen = look().values
     secrets = {
         f"file:{file.path}": content_digest(file.content, _no_digest, file)
         for file in guest.machine.software.files
@@ -141,12 +145,13 @@ def _await_boot(guest: RunningMachine) -> None:
     missing = [""]
 
     def queued() -> str:
-        jobs = guest.run(["systemctl", "list-jobs", "--no-legend", *units]).stdout
+        argv = ["systemctl", "list-jobs", "--no-legend", *units]
+        jobs = guest.run(argv, timeout=ANSWER_SECONDS).stdout
         return "`systemctl list-jobs` there shows what they wait for" if " waiting" in jobs else ""
 
     def has_booted() -> bool:
         try:
-            missing[0] = inside.missing_disk(guest.way, guest.machine) or queued()
+            missing[0] = inside.missing_disk(guest.way, guest.machine, ANSWER_SECONDS) or queued()
         except Unreachable:
             pass  # the caller reports it
         except PgsteadError as error:  # a machine that boots may be too busy to answer in time
