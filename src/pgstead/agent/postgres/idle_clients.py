@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from pgstead.agent.common.files import read_text
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.daemon.tasks import Agent, task
 
@@ -84,6 +85,4 @@ class IdleClients:
 
 
 def _proc(name: str) -> str:
-    with suppress(OSError), open(f"/proc/{name}", encoding="latin-1") as file:
-        return file.read().rstrip("\0 ")
-    return ""
+    return (read_text(f"/proc/{name}") or "").rstrip("\0 ")
