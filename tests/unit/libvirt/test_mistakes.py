@@ -80,9 +80,12 @@ def test_a_doubt_is_one_warning(tmp_path: Path, mistake: dict[str, Any], words: 
     assert warnings_of(tmp_path, **mistake).count(words) == 1
 
 
-def test_a_conflict_of_a_virtual_ip_in_service_holds_up_no_repair(tmp_path: Path) -> None:
+@pytest.mark.parametrize("way", [{}, {"reach": "none"}])
+def test_a_conflict_of_a_virtual_ip_in_service_holds_up_no_repair(
+    tmp_path: Path, way: dict[str, Any]
+) -> None:
     with pytest.raises(PgsteadError, match="in use by the gateway"):
-        warnings_of(tmp_path, "192.168.122.1")
+        warnings_of(tmp_path, "192.168.122.1", **way)
     with open_session(tmp_path / "stack.yaml", command="up") as session:
         for made in session.desired:
             if made.kind == "machine":
@@ -90,9 +93,9 @@ def test_a_conflict_of_a_virtual_ip_in_service_holds_up_no_repair(tmp_path: Path
                     Recorded(made.address, made.kind, made.values, place=made.place)
                 )
         session.materials.save()
-    assert "in use by the gateway" in warnings_of(tmp_path, "192.168.122.1")
+    assert "in use by the gateway" in warnings_of(tmp_path, "192.168.122.1", **way)
     with pytest.raises(PgsteadError, match="in use by broadcasts"):
-        warnings_of(tmp_path, "192.168.122.255")
+        warnings_of(tmp_path, "192.168.122.255", **way)
 
 
 def test_a_free_virtual_ip_and_a_raw_image_pass(tmp_path: Path) -> None:

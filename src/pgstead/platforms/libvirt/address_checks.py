@@ -11,11 +11,13 @@ from ipaddress import ip_address, ip_network
 from pgstead.engine.resource import Resource
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
+from pgstead.platforms.guests.attributes import SOFTWARE
 from pgstead.platforms.libvirt import addresses, reservations
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.deployment import Deployment
 
-_KEEPALIVED = "file:/etc/keepalived/keepalived.conf"
+_VIRTUAL_IP_KEYS = ("file:/etc/keepalived/keepalived.conf", SOFTWARE)
+"""The attributes that change with it; an unreachable machine has only the second."""
 
 
 def check_interfaces(deployment: Deployment, host: Host, machine: Machine) -> Iterator[str]:
@@ -50,7 +52,9 @@ def check_virtual_ip(deployment: Deployment, host: Host, resource: Resource) -> 
     if address in users:
         conflict = f"the virtual IP {address} is in use by {users[address]}"
         advice = f"choose a free address in {network}"
-        if not record or record.values.get(_KEEPALIVED) != resource.values.get(_KEEPALIVED):
+        if not record or any(
+            record.values.get(key) != resource.values.get(key) for key in _VIRTUAL_IP_KEYS
+        ):
             raise SpecError(conflict, hint=advice).about("virtual_ip")
         yield f"{conflict}: {advice}"
     elif ip_address(address) not in network:
