@@ -63,6 +63,11 @@ from pgstead.spec.source import TreePath, dotted
 
 __all__ = ["KINDS", "MODELS", "Blueprint", "OutputValue", "build", "secrets_of"]
 
+_KEEPS_FILES = (
+    "it keeps the files of an earlier release, which do not protect it from idle clients. A newer"
+    " image, or any setting that changes its files, replaces it with today's and keeps its data."
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Blueprint:
@@ -139,10 +144,17 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
     check_etcd_users(stack, built)
     timings = cluster_timings(built, given, context)
     of_timings = (*joint_cautions(timings), *watchdog_cautions(stack, parsed, context))
+    of_editions = (
+        (module.key, _KEEPS_FILES)
+        for module in modules
+        if former.get(resolver.name(module), Edition.CURRENT) is not Edition.CURRENT
+    )
     return Blueprint(
         machines=tuple(map(_finished, built)),
         outputs={module.key: resolver.outputs(module) for module in modules},
-        warnings=_warnings(stack, built, (*of_timings, *shared_with_roles(built, context))),
+        warnings=_warnings(
+            stack, built, (*of_timings, *of_editions, *shared_with_roles(built, context))
+        ),
         timings=timings,
         servers=tuple(server_settings(stack, built)),
         secrets=frozenset(

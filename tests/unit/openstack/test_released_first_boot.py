@@ -111,11 +111,13 @@ def test_idle_clients_are_kept_out_wherever_that_replaces_no_machine(session: Se
     assert "req.len gt 0" in text(session, BALANCER, "/haproxy.cfg")
     assert "lua.lease" in text(session, BALANCER, "/haproxy.cfg")
     assert "change_sockets" in text(session, MEMBER, "/sitecustomize.py")
+    assert "idle clients" not in "".join(session.warnings)
     record_as_released(session, Edition.OF_0_4_0)
     session = again(session)
     assert not replaced(session)
     assert is_corrected(session) == (True, True, True)
     assert "req.len gt 0" not in text(session, BALANCER, "/haproxy.cfg")
+    assert "do not protect it from idle clients" in "".join(session.warnings)
 
 
 @pytest.mark.parametrize("values", [{SOFTWARE: "other"}, {IMAGE: "other"}])
