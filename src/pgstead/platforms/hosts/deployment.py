@@ -6,9 +6,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from pgstead.agent.services.states import ServiceState
+from pgstead.deadline import Question
 from pgstead.engine.resource import Recorded
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine
@@ -30,6 +32,9 @@ Connect = Callable[[HostLogin], HostConnection]
 MOUNTED_SECONDS = 10.0
 """For how long disks that were seen mounted are not looked at again."""
 
+TOGETHER_SECONDS = 3.0
+"""How long machines wait for the look at all disks of their host, since one of them may hang."""
+
 
 @dataclass
 class Deployment:
@@ -50,6 +55,7 @@ class Deployment:
     guard: threading.RLock = field(default_factory=threading.RLock)
     _connections: dict[HostLogin, HostConnection] = field(default_factory=dict)
     _mounted: dict[tuple[HostLogin, str], float] = field(default_factory=dict)
+    _disk_looks: dict[HostLogin, tuple[float, Question[None]]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """The hosts' addresses are worked out when they are first needed."""
@@ -145,8 +151,28 @@ class Deployment:
         login = self.login_of(place)
         key = login, str(place["machine"])
         if time.monotonic() >= self._mounted.get(key, 0.0):
+            self._await_disk_look(login)
+        if time.monotonic() >= self._mounted.get(key, 0.0):
             disks.require(self.on_host(login), self.stack, place)
             self._mounted[key] = time.monotonic() + MOUNTED_SECONDS
+
+    def _await_disk_look(self, login: HostLogin) -> None:
+        """One look serves all machines of a host, and all threads that ask at the same time."""
+        with self.guard:
+            last = self._disk_looks.get(login)
+            if last is None or time.monotonic() >= last[0] + MOUNTED_SECONDS:
+                last = time.monotonic(), Question(partial(self._note_mounted, login))
+                self._disk_looks[login] = last
+        began, look = last
+        look.is_done_within(began + TOGETHER_SECONDS - time.monotonic())
+
+    def _note_mounted(self, login: HostLogin) -> None:
+        """A machine that is not noted gets its error from a look of its own."""
+        places = (record.place for record in self.recorded().values() if record.kind == KIND)
+        here = [place for place in places if self.login_of(place) == login]
+        for machine, seen in disks.look(self.on_host(login), self.stack, here).items():
+            if not seen.missing:
+                self._mounted[login, machine] = time.monotonic() + MOUNTED_SECONDS
 
     def guest(self, machine: Machine) -> RunningMachine:
         """A machine as it is on its host, to work in."""
