@@ -229,7 +229,7 @@ class Services:
         )
 
     def _serves(self, service: ServiceCard) -> bool | None:
-        program = self.supervisor.programs().get(self._program(service))
+        program = self.supervisor.program(self._program(service))
         if program is None or program.state in DIED:
             raise self._death(service, program)
         if program.state not in UP:

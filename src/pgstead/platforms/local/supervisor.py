@@ -125,10 +125,18 @@ class Supervisor:
             answer = self._call("getAllProcessInfo")
         except NotListeningError:
             return {}
-        return {
-            f"{one['name']}": Program(State(one["state"]), one["pid"], one["spawnerr"])
-            for one in answer
-        }
+        return {f"{info['name']}": _described(info) for info in answer}
+
+    def program(self, name: str) -> Program | None:
+        """One of `programs`. A wait asks often, and the whole list is slow to write and to read."""
+        try:
+            return _described(self._call("getProcessInfo", name))
+        except NotListeningError:
+            return None
+        except xmlrpc.client.Fault as fault:
+            if fault.faultCode == BAD_NAME:
+                return None
+            raise
 
     def configure(self, machine: str, services: Iterable[ServiceCard]) -> None:
         """Configure a machine's services, which every supervisor starts from now on."""
@@ -156,7 +164,7 @@ class Supervisor:
     def start(self, program: str) -> None:
         """Start a configured service; one that runs is left alone."""
         with self._changing:
-            known = self.programs().get(program)
+            known = self.program(program)
             if known and known.state in UP:
                 return
             if known:
@@ -179,7 +187,7 @@ class Supervisor:
         def stays_down() -> bool:
             """A service that has just died can only be stopped once it is started again."""
             self.tell_to_stop(program)
-            found = self.programs().get(program)
+            found = self.program(program)
             if found is None or found.state in (State.STOPPED, State.FATAL, State.UNKNOWN):
                 return True
             process = processes.find(found.pid) if found.state is State.STOPPING else None
@@ -358,6 +366,10 @@ supervisor.rpcinterface_factory = supervisor.rpcinterface:make_main_rpcinterface
 [include]
 files = machines/*.conf
 """
+
+
+def _described(info: dict[str, Any]) -> Program:
+    return Program(State(info["state"]), info["pid"], info["spawnerr"])
 
 
 def _program(service: ServiceCard, machine: str, places: MachinePlaces) -> str:
