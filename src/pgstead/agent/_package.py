@@ -82,6 +82,7 @@ def _all_files() -> Iterator[str]:
             yield from (f"{folder.name}/{name}" for name in names if name.endswith(".py"))
 
 
+@cache
 def launcher(content: str, *names: str) -> str:
     """A program that imports those files from the package with that content, and runs the last."""
     *imported, main = names

@@ -15,7 +15,6 @@ import time
 import zlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 from pgstead.engine.secrets.crypto import Cipher
@@ -160,7 +159,6 @@ def _decrypted(version: Version, name: str, text: str, passphrases: Iterable[str
     return None
 
 
-@lru_cache(maxsize=8)
 def _cipher(passphrase: str, lineage: str) -> Cipher:
     """The lineage is the salt, so that a command derives its key once."""
     return cipher_of(passphrase, bytes.fromhex(lineage), lineage)

@@ -12,6 +12,7 @@ import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -203,8 +204,13 @@ def cipher_of(
     passphrase: str, salt: bytes, stack_id: str, costs: Mapping[str, int] = _SCRYPT
 ) -> Cipher:
     """The cipher whose key is derived from a passphrase."""
-    kdf = Scrypt(salt=salt, length=KEY_BYTES, n=costs["n"], r=costs["r"], p=costs["p"])
-    return Cipher(kdf.derive(passphrase.encode()), stack_id)
+    return Cipher(_key_of(passphrase, salt, n=costs["n"], r=costs["r"], p=costs["p"]), stack_id)
+
+
+@lru_cache(maxsize=8)
+def _key_of(passphrase: str, salt: bytes, *, n: int, r: int, p: int) -> bytes:
+    """Slow on purpose, and a command may open the same export several times."""
+    return Scrypt(salt=salt, length=KEY_BYTES, n=n, r=r, p=p).derive(passphrase.encode())
 
 
 def _bound(header: dict[str, Any]) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -180,13 +180,16 @@ class Session:
         """The machines and outputs that the modules of the stack file describe."""
         from pgstead.modules.build import build  # noqa: PLC0415 - not for destroy and history
 
+        records = cache(self.state.recorded)  # modules ask several times for each machine
         context = Context(
             self.facts,
             self.materials,
             backups=self.backups,
             look=self.read,
-            recorded=self._status,
-            recorded_values=self._values,
+            recorded=lambda address: found.status if (found := records().get(address)) else None,
+            recorded_values=lambda address: (
+                found.values if (found := records().get(address)) else {}
+            ),
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
         )
@@ -216,15 +219,6 @@ class Session:
         with suppress(PlatformError):
             return _unless_late(lambda: self.platform.reach(machine).read(path))
         return None
-
-    def _status(self, address: str) -> str | None:
-        """The recorded status of a resource, if there is one."""
-        found = self.state.recorded().get(address)
-        return None if found is None else found.status
-
-    def _values(self, address: str) -> Mapping[str, object]:
-        record = self.state.recorded().get(address)
-        return {} if record is None else record.values
 
     def _told_by_etcd(
         self, ask: Callable[[EtcdClient], str | None], member: EtcdMember

@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from email.mime.multipart import MIMEMultipart
 from email.mime.text import MIMEText
+from functools import cache
 from types import MappingProxyType
 from typing import Any
 
@@ -275,8 +276,14 @@ def _files(wanted: Sequence[File], bindings: Mapping[str, str]) -> dict[str, Any
 
 def _packed(package: File) -> dict[str, Any]:
     """Compressed, since cloud-init is slow to read a long text."""
-    text = base64.b64encode(gzip.compress(package.content.encode(), 6, mtime=0)).decode()
+    text = _compressed(package.content)
     return {**_file(f"{package.path}.json", "0600", text), "encoding": "gz+b64"}
+
+
+@cache
+def _compressed(content: str) -> str:
+    """Most machines of a stack have the same package."""
+    return base64.b64encode(gzip.compress(content.encode(), 6, mtime=0)).decode()
 
 
 _ARCHIVE = "/run/pgstead-files.tar.xz"
