@@ -1,13 +1,16 @@
 """What holds for all tests."""
 
+import gc
 import signal
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
 
+from pgstead import redaction
 from support import traps
 from support.openstack.fixtures import openstack_lab, openstack_project
 
@@ -35,11 +38,23 @@ def pytest_configure() -> None:
     settings.load_profile("project")
 
 
+def pytest_collection_finish() -> None:
+    """Otherwise each full garbage collection would search all modules and tests."""
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def _no_trap_fires() -> Iterator[None]:
     """No code of the lived-in database's owner has run as a superuser."""
     yield
     assert traps.sprung() == ""
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _own_secrets() -> Iterator[None]:
+    """Each text is searched for all known secrets, and a worker would gather thousands."""
+    with patch.object(redaction, "_known", []):
+        yield
 
 
 @pytest.fixture

@@ -136,12 +136,14 @@ def slowly(true: Callable[[], bool], what: str, seen: Callable[[], str] = str) -
 
 
 @pytest.mark.guards_module("kvm-etcd-server", "kvm-patroni-server", "kvm-postgres-load-balancer")
-def test_a_cluster_of_containers_boots_changes_and_is_adopted(
-    stack: Stack, daemon: Libvirtd
-) -> None:
+def test_a_cluster_of_containers_boots_and_changes(stack: Stack, daemon: Libvirtd) -> None:
     first_boots_end_well_and_leave_no_secret_behind(stack, daemon)
-    a_colleague_needs_only_the_passphrase(stack)
     parameters_change_by_reload_and_by_restart(stack)
+
+
+@pytest.mark.exhaustive
+def test_a_cluster_of_containers_is_shared_and_adopted(stack: Stack) -> None:
+    a_colleague_needs_only_the_passphrase(stack)
     a_lost_state_is_rebuilt_from_what_the_domains_say(stack)
 
 

@@ -24,7 +24,7 @@ from support.killed import killed_at_every_step, killed_halfway
 from support.ledger import writing
 from support.released_backups import released_command
 from support.s3 import WEED, s3
-from support.stack import LONG_STALL, Stack
+from support.stack import FEW_CHECKS, LONG_STALL, Stack
 from support.webhook import webhook
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(3000)]
@@ -32,8 +32,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(3000)]
 RELEASE = "cdf3c39a"
 CLUSTER = {
     "postgres": {"slots": {"changes": {"database": "app"}}},
-    "load_balancer": {"metrics": {}},
-    "timings": LONG_STALL,
+    "load_balancer": {"members": 2, "metrics": {}},
+    "timings": LONG_STALL | FEW_CHECKS,
 }
 """With these, backups and alerts, a member of that release has five programs."""
 

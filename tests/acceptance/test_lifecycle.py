@@ -10,7 +10,7 @@ import pytest
 from pgstead.waiting import wait
 from support.ledger import writing
 from support.members import members, session_of
-from support.stack import QUICKSTART, Stack, stack_in
+from support.stack import FEW_CHECKS, QUICKSTART, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -19,6 +19,7 @@ pytestmark = [
     pytest.mark.timeout(900),
 ]
 
+CLUSTER = {**QUICKSTART, "etcd": {"members": 1}, "timings": FEW_CHECKS}
 BACKUP = {"verify": False}
 
 
@@ -32,7 +33,7 @@ def test_a_cluster_from_up_to_destroy(own_folder: Path) -> None:
 
 
 def up_gives_a_cluster_that_takes_writes(stack: Stack) -> None:
-    stack.write(QUICKSTART, backup=BACKUP)
+    stack.write(CLUSTER, backup=BACKUP)
     stack.up()
     stack.becomes_whole()
     assert stack.plan() == {}
@@ -42,8 +43,8 @@ def up_gives_a_cluster_that_takes_writes(stack: Stack) -> None:
 def a_changed_setting_reaches_every_member(stack: Stack) -> None:
     """`work_mem` needs a reload, `max_connections` a restart of each member."""
     parameters = {"work_mem": "7MB", "max_connections": 120}
-    postgres = {**QUICKSTART["postgres"], "parameters": parameters}
-    stack.write({**QUICKSTART, "postgres": postgres}, backup=BACKUP)
+    postgres = {**CLUSTER["postgres"], "parameters": parameters}
+    stack.write({**CLUSTER, "postgres": postgres}, backup=BACKUP)
     with writing(stack.dsn()):
         stack.up()
     assert stack.plan() == {}

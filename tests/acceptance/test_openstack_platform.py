@@ -139,6 +139,7 @@ def deferring(cloud: CloudProject) -> Iterator[CloudProject]:
     restart_with(usual)
 
 
+@pytest.mark.exhaustive
 def test_a_deferred_deletion_does_not_hold_the_data_volume(deferring: CloudProject) -> None:
     stack, compute = deferring.stack(build_deadline=180), deferring.member.compute
     stack.up(plain())

@@ -110,6 +110,7 @@ def room_for(project: Project, machines: int) -> Iterator[None]:
         yield
 
 
+@pytest.mark.exhaustive
 def test_a_stack_goes_up_is_seen_and_goes_without_a_trace(stack: Stack, project: Project) -> None:
     stack.write(**balancers(3))
     with room_for(project, 2):

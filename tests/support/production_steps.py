@@ -178,10 +178,13 @@ def a_second_operator_with_an_empty_home_switches_over(production: Production) -
     production.assert_nothing_is_lost()
 
 
-STEPS = (
+HARMLESS = (
     the_pages_commands_end_with_fast_failover,
     status_and_timings_show_the_agents,
     a_test_alert_comes_from_a_member,
+)
+STEPS = (
+    *HARMLESS,
     the_agents_fail_over_and_send_an_alert,
     a_restore_brings_back_all_before_the_moment_and_nothing_after,
     a_role_can_do_only_what_its_grants_say,

@@ -14,7 +14,8 @@ Each test that asks for `stack` then gets it healthy, whichever member leads. Th
 yield an object that has it as `stack`, beside hosts or a bucket. A test that destroys the cluster
 deletes the stack file too. The cluster is removed after the folder's last test.
 
-A cluster that does not heal after a passing test is an error, which the next test reports.
+A cluster that does not heal after a passing test is an error, which the next test reports. That
+check is left out after a test with the marker `harmless`.
 """
 
 from __future__ import annotations
@@ -67,6 +68,7 @@ class _Cluster:
     built: Any = None
     first_file: str = ""
     last_test: str = ""
+    is_untouched: bool = False
     failed_builds: int = 0
     exits: ExitStack = field(default_factory=ExitStack)
 
@@ -77,7 +79,7 @@ class _Cluster:
     def prepare(self, test: pytest.Item) -> Any:
         if self.built is not None and not self.stack.file.exists():
             self.remove()
-        if self.built is not None:
+        if self.built is not None and not self.is_untouched:
             try:
                 self._repair()
             except (AssertionError, TimeoutExpired) as error:
@@ -87,6 +89,7 @@ class _Cluster:
             test.getparent(pytest.Dir).addfinalizer(self.remove)
             self._create()
         self.last_test = test.nodeid
+        self.is_untouched = test.get_closest_marker("harmless") is not None
         return self.built
 
     def _repair(self) -> None:

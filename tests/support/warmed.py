@@ -24,6 +24,10 @@ STACK = {
     "cluster": {"load_balancer": {"pooler": {}}},
     "backup": {},
 }
+PROBES = (
+    *("files/read.py", "files/write_all.py", "guests/observe.py", "hosts/disks.py"),
+    *("load_balancer/drain.py", "postgres/work.py", "services/states.py"),
+)
 
 for found in walk_packages(pgstead.__path__, "pgstead."):
     if not found.name.endswith("__main__"):
@@ -37,8 +41,8 @@ with TemporaryDirectory(prefix="pgstead-") as name, patch.dict(os.environ, HOME=
     file.write_text(yaml.safe_dump(STACK))
     validate(file)
 
-for probe in ("guests/observe.py", "files/write_all.py", "files/package_folder.py"):
-    agent.source(probe)
+for probe in PROBES:
+    agent.command(probe)
 agent.package()
 
 assert threading.active_count() == 1, "only what has one thread can be forked"

@@ -91,6 +91,7 @@ def opened(stack: Stack, pair: Pair) -> set[str]:
 
 
 @pytest.mark.parametrize("role", BY_CERTIFICATE)
+@pytest.mark.harmless
 def test_a_roles_certificate_opens_only_postgresql(stack: Stack, role: str) -> None:
     issued = issue(stack, "--role", role, "--output", f"for {role}", "--days", "30")
     assert user(issued["uri"]) == role
@@ -107,6 +108,7 @@ def test_a_roles_certificate_opens_only_postgresql(stack: Stack, role: str) -> N
     assert opened(stack, pair_of(issued)) == opened(stack, own) == set()
 
 
+@pytest.mark.harmless
 def test_an_operators_certificate_opens_the_others_and_not_postgresql(stack: Stack) -> None:
     issued = issue(stack, "--operator", "--output", "operator")
     assert opened(stack, pair_of(issued)) == doors(stack).keys()

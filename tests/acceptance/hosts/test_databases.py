@@ -11,6 +11,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
+@pytest.mark.harmless
 def test_the_first_up_brings_an_extension_and_a_locale(stack: Stack) -> None:
     with psycopg.connect(stack.dsn("--admin", "--database", "archive")) as client:
         ordered = client.execute("select * from (values ('ö'), ('z')) as v(word) order by 1")

@@ -43,6 +43,7 @@ def test_changed_files_and_a_stopped_service_are_repaired(lab: Lab, stack: Stack
     stack.becomes_whole(180)
 
 
+@pytest.mark.exhaustive
 def test_root_follows_no_link_of_a_services_user(lab: Lab, stack: Stack) -> None:
     host, folder = lab.hosts["db2"], f"/var/lib/pgstead/{stack.name}/postgres-2"
     tls, log = f"{folder}/etc/patroni/tls", f"{folder}/etc/patroni/log.yml"

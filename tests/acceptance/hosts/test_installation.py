@@ -12,6 +12,7 @@ from support.stack import Stack
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
+@pytest.mark.harmless
 def test_each_host_has_one_machine_of_each_kind(lab: Lab, stack: Stack) -> None:
     members = stack.status()["members"]
     places = {member["machine"]: member["address"].partition(":")[0] for member in members}
@@ -40,6 +41,7 @@ def test_settings_are_sized_to_the_hosts_and_nothing_is_left_to_change(stack: St
         assert client.execute("select count(*) > 0 from pg_stat_statements").fetchone() == (True,)
 
 
+@pytest.mark.harmless
 def test_the_pooler_of_each_host_takes_clients(lab: Lab, stack: Stack) -> None:
     dsn = stack.dsn("--pooled", "--with-password")
     for host in hosts_of(lab, stack):
@@ -53,6 +55,7 @@ def test_needrestart_leaves_the_servers_alone(lab: Lab) -> None:
     assert "qr(^pgstead_)" in rule
 
 
+@pytest.mark.harmless
 def test_the_password_of_the_proxy_is_in_no_log_and_no_open_file(lab: Lab) -> None:
     host = lab.hosts[BARE]
     journal = host.run("journalctl", "--no-pager", "--all").stdout

@@ -17,6 +17,7 @@ from support.stalled_clients import SSL_REQUEST, stalled_clients, stalled_logins
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
+@pytest.mark.exhaustive
 def test_idle_clients_do_not_fill_postgresql(lab: Lab, stack: Stack) -> None:
     servers, name = members(stack), stack.leader()
     leader, journal = servers.postgres[name], ("journalctl", f"--unit=pgstead_*_{name}_agent*")

@@ -7,13 +7,15 @@ from collections.abc import Callable
 import pytest
 
 from support.production import Production
-from support.production_steps import STEPS
+from support.production_steps import HARMLESS, STEPS
 
 pytestmark = [pytest.mark.real, pytest.mark.alone, pytest.mark.timeout(1800)]
 
 
-@pytest.mark.parametrize(
-    "step", [pytest.param(step, marks=pytest.mark.guards_data) for step in STEPS]
-)
+def marks_of(step: object) -> list[pytest.MarkDecorator]:
+    return [pytest.mark.guards_data, *([pytest.mark.harmless] if step in HARMLESS else [])]
+
+
+@pytest.mark.parametrize("step", [pytest.param(step, marks=marks_of(step)) for step in STEPS])
 def test_step(production: Production, step: Callable[[Production], None]) -> None:
     step(production)

@@ -16,6 +16,7 @@ from support.walking import below
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.harmless
 def test_every_member_is_whole(stack: Stack) -> None:
     roles = ["leader", "quorum standby", "quorum standby"]
     # `up` waits until one standby is named, which is enough to write.
@@ -32,6 +33,7 @@ def test_a_second_up_has_nothing_to_do(stack: Stack) -> None:
     assert (done["changed"], done["summary"][:13]) == ([], "Nothing to do")
 
 
+@pytest.mark.harmless
 def test_the_dsn_works_as_printed_and_holds_no_password(stack: Stack) -> None:
     dsn = stack.dsn()
     with psycopg.connect(dsn) as connection:
@@ -45,6 +47,7 @@ def test_the_dsn_works_as_printed_and_holds_no_password(stack: Stack) -> None:
     assert password not in dsn
 
 
+@pytest.mark.harmless
 def test_the_read_only_endpoint_leads_to_a_standby(stack: Stack) -> None:
     with psycopg.connect(stack.dsn("--role", "replica"), autocommit=True) as connection:
         assert connection.execute("SELECT pg_is_in_recovery()").fetchone() == (True,)
@@ -52,12 +55,14 @@ def test_the_read_only_endpoint_leads_to_a_standby(stack: Stack) -> None:
             connection.execute("CREATE TABLE no (id int)")
 
 
+@pytest.mark.harmless
 def test_psql_is_connected(stack: Stack) -> None:
     done = stack.run("psql", str(stack.file), "--", "-Atc", "SELECT 6 * 7")
     assert done.stdout.strip() == "42"
 
 
 @pytest.mark.parametrize("change", ["sslmode=disable", "password=wrong"])
+@pytest.mark.harmless
 def test_without_tls_or_with_a_wrong_password_nobody_gets_in(stack: Stack, change: str) -> None:
     key, _, value = change.partition("=")
     with pytest.raises(psycopg.OperationalError, match=r"no encryption|password authentication"):
@@ -65,6 +70,7 @@ def test_without_tls_or_with_a_wrong_password_nobody_gets_in(stack: Stack, chang
 
 
 @pytest.mark.parametrize(("machine", "port"), [("etcd-1", 2379), ("postgres-1", 4443)])
+@pytest.mark.harmless
 def test_apis_want_a_client_certificate(stack: Stack, machine: str, port: int) -> None:
     address = next(
         m["address"].partition(":")[0] for m in stack.status()["members"] if m["machine"] == machine
@@ -90,6 +96,7 @@ def secrets(stack: Stack) -> list[str]:
     return [uri.split("@")[0].rpartition(":")[2] for uri in uris]
 
 
+@pytest.mark.harmless
 def test_no_secret_is_in_arguments_environments_logs_or_the_state(stack: Stack) -> None:
     known = secrets(stack)
     for process in stack.processes():
@@ -104,6 +111,7 @@ def test_no_secret_is_in_arguments_environments_logs_or_the_state(stack: Stack) 
         assert not [s for s in known if s.encode() in content], log
 
 
+@pytest.mark.harmless
 def test_no_file_with_a_secret_can_be_read_by_others(stack: Stack) -> None:
     known = [secret.encode() for secret in secrets(stack)] + [b"PRIVATE KEY"]
     found = 0

@@ -35,7 +35,8 @@ name: sized
 platform: {kind: memory}
 certificate_authorities: {ca: {}}
 modules:
-  alone: {source: postgres-server, name: alone, ca: ca, postgres_params: "-c work_mem=9MB", %s}
+  alone: {source: postgres-server, name: alone, ca: ca, key_length: null,
+    postgres_params: "-c work_mem=9MB", %s}
 """
 BUFFERS = "setting:postgresql.parameters.shared_buffers"
 

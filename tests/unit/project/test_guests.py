@@ -102,7 +102,8 @@ def test_every_module_is_among_them(project: Path) -> None:
 def test_user_data_are_valid_by_cloud_inits_own_schema(guests: dict[str, Machine]) -> None:
     parts = dict(part for name, machine in guests.items() for part in _parts(name, machine))
     assert len(parts) > 2 * len(guests)
-    assert _wrong(parts) == ""
+    names = {text: name for name, text in parts.items()}  # most machines share the long parts
+    assert _wrong({name: text for text, name in names.items()}) == ""
 
 
 @needs_cloud_init

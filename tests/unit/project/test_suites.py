@@ -129,8 +129,11 @@ def stack(folder):
     print("EVENT removed")
 """
 STEPS = """
+import pytest
 def test_changes(stack): stack.write({"postgres": {}})
-def test_spoils(stack): (stack.folder / "sick").touch()
+@pytest.mark.harmless
+def test_is_not_checked(stack): (stack.folder / "sick").touch()
+def test_spoils(stack): assert (stack.folder / "sick").exists()
 def test_finds_it_spoilt(stack): pass
 def test_fails(stack): assert False
 def test_last(stack): print("EVENT last")
@@ -143,7 +146,7 @@ def test_a_shared_cluster_is_built_again_only_after_a_reported_failure(
     files = {"tests/a/conftest": SHARED, "tests/a/test_steps": STEPS}
     pytester.makepyfile(**files, **{"tests/b/test_next": "def test_it(): print('EVENT next')"})
     done = run(pytester, project, "-s", "--tb=line", "tests/a", "tests/b")
-    done.assert_outcomes(passed=4, failed=1, errors=1)
+    done.assert_outcomes(passed=5, failed=1, errors=1)
     events = " ".join(re.findall(r"EVENT (\w+)", done.stdout.str()))
     assert events == "built up removed built removed built last removed next"
     done.stdout.fnmatch_lines("*::test_spoils left the shared cluster unhealthy: it is sick*")
