@@ -22,10 +22,27 @@ from support.features import FEATURES, features_of
 QUICK = "(not real or quick) and not exhaustive"
 """The tests of `make test`, and of a bare `pytest`."""
 
+OFTEN_WAITING = (
+    "acceptance/test_backup_archive",
+    "acceptance/test_backup_storage",
+    "acceptance/test_backup_expiry",
+    "acceptance/test_standalone",
+    "acceptance/test_backup_checks",
+    "acceptance/test_backup_s3",
+    "acceptance/test_etcd_backup",
+    "acceptance/test_backup_catalog",
+    "acceptance/repositories",
+    "acceptance/test_restore_program",
+)
+"""Groups that need less than a core. They run beside those on hosts, which need more."""
+
 LONGEST_FIRST = (
     "acceptance/hosts",
     "acceptance/test_hosts_backup",
     "acceptance/test_hosts_second_backup_repository",
+    *OFTEN_WAITING,
+    "acceptance/test_hosts_released",
+    "acceptance/standby",
     "acceptance/clients",
     "acceptance/quickstart",
     "acceptance/changes",
@@ -33,25 +50,18 @@ LONGEST_FIRST = (
     "acceptance/contents",
     "acceptance/backups",
     "acceptance/imports",
-    "acceptance/standby",
     "acceptance/watched",
-    "acceptance/test_hosts_released",
     "acceptance/test_backup_away",
     "acceptance/test_crash",
     "acceptance/expiry",
-    "acceptance/test_restore_program",
-    "acceptance/repositories",
     "acceptance/test_second_backup_repository",
     "contract/test_platforms",
     "acceptance/test_containers",
     "acceptance/restores",
     "acceptance/test_hosts_offline",
     "acceptance/two_members",
-    "acceptance/test_backup_catalog",
     "acceptance/test_promote",
     "acceptance/test_major_on_machine",
-    "acceptance/test_etcd_backup",
-    "acceptance/test_backup_s3",
     "acceptance/test_errors",
     "acceptance/test_fallback_replication",
     "acceptance/single_server",
