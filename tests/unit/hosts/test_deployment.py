@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -75,3 +76,14 @@ def test_a_disk_that_hangs_closes_no_other_machine(monkeypatch: pytest.MonkeyPat
     stack_on(host).require_disks(PLACES["etcd-1"])
     assert host.looks == [["etcd-1"]]
     released.set()
+
+
+def test_looks_that_hang_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deployment, "TOGETHER_SECONDS", 0.1)
+    monkeypatch.setattr(deployment, "MOUNTED_SECONDS", 0)
+    monkeypatch.setattr(deployment, "Question", question := Mock(wraps=deployment.Question))
+    stack = stack_on(Host(released=(released := threading.Event())))
+    for _ in range(3):
+        stack.require_disks(PLACES["etcd-1"])
+    released.set()
+    assert question.call_count == 1

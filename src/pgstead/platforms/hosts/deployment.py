@@ -159,11 +159,12 @@ class Deployment:
     def _await_disk_look(self, login: HostLogin) -> None:
         """One look serves all machines of a host, and all threads that ask at the same time."""
         with self.guard:
-            last = self._disk_looks.get(login)
-            if last is None or time.monotonic() >= last[0] + MOUNTED_SECONDS:
-                last = time.monotonic(), Question(partial(self._note_mounted, login))
-                self._disk_looks[login] = last
-        began, look = last
+            began, look = self._disk_looks.get(login, (0.0, None))
+            is_old = time.monotonic() >= began + MOUNTED_SECONDS
+            # Each look that hangs holds one of the connection's few sessions.
+            if look is None or (is_old and look.is_done_within(0)):
+                began, look = time.monotonic(), Question(partial(self._note_mounted, login))
+                self._disk_looks[login] = began, look
         look.is_done_within(began + TOGETHER_SECONDS - time.monotonic())
 
     def _note_mounted(self, login: HostLogin) -> None:
