@@ -28,14 +28,29 @@ def _load(name, text, main=False):
     exec(compile(text, name.replace(".", "/") + ".py", "exec"), vars(module))
 """
 
+_INHERITING_LOADER = f"""{_LOADER}\
+_public = {{}}
+def _load(name, text, main=False, load=_load):
+    names = vars(sys.modules.setdefault("__main__" if main else name, type(sys)(name)))
+    names.update(_public)
+    load(name, text, main)
+    _public.update(item for item in names.items() if item[0][0] != "_")
+"""
+
 
 @cache
-def joined(*names: str, verbs: tuple[str, ...] | None = None, keeps_lines: bool = False) -> str:
+def joined(
+    *names: str,
+    verbs: tuple[str, ...] | None = None,
+    keeps_lines: bool = False,
+    inherits: bool = False,
+) -> str:
     """A program that imports those files and runs the last.
 
     With `verbs`, the table `VERBS` of the last file has only those entries. `keeps_lines` gives
     tracebacks the files' line numbers. It is not for a text that is installed, which would then
-    change whenever a statement moves.
+    change whenever a statement moves. A file that `inherits` the public names of those before it
+    does without most of its imports.
     """
     main = names[-1]
     files = {
@@ -48,13 +63,16 @@ def joined(*names: str, verbs: tuple[str, ...] | None = None, keeps_lines: bool 
                 statement, named=module in map(module_of, names), main=module == module_of(main)
             ):
                 _need(files, file, statement)
+    used = {module for module, file in files.items() if file.needed}
+    if inherits:
+        _drop_inherited_imports(files)
     codes = {module: file.code(keeps_lines=keeps_lines) for module, file in files.items()}
     loads = (
         f"_load({module!r}, {_quoted(code)}{', True' * (module == module_of(main))})\n"
         for module, code in codes.items()
-        if files[module].needed
+        if module in used
     )
-    return _LOADER + "".join(loads)
+    return (_INHERITING_LOADER if inherits else _LOADER) + "".join(loads)
 
 
 class _File:
@@ -82,6 +100,27 @@ class _File:
                 for number in _code_lines(statement):
                     lines[number] = self.lines[number]
         return _narrow("\n".join(lines), keeps_lines=keeps_lines).rstrip() + "\n"
+
+
+def _drop_inherited_imports(files: dict[str, _File]) -> None:
+    origins: dict[str, tuple[str | None, str]] = {}
+    for module, file in files.items():
+        for statement in (each for each in file.statements if each in file.needed):
+            if not isinstance(statement, ast.Import | ast.ImportFrom):
+                bound = [*_defined(statement)] or re.findall(r"\w+", ast.unparse(statement))
+                origins |= {name: (module, name) for name in bound}
+                continue
+            for alias in (alias for alias in statement.names if _bound(alias) in file.names):
+                name, origin = _bound(alias), (getattr(statement, "module", None), alias.name)
+                if (
+                    name[0] != "_"
+                    and origins.get(name) == origin
+                    and len(file.definitions[name]) == 1
+                ):
+                    file.names.remove(name)
+                origins[name] = origin
+            if file.names.isdisjoint(_defined(statement)):
+                file.needed.remove(statement)
 
 
 def _is_run(statement: ast.stmt, *, named: bool, main: bool) -> bool:

@@ -25,7 +25,8 @@ def installed_program(
     one file, with only those `verbs`.
     """
     if context.in_user_data:
-        return (_program(place, agent.joined(*names, verbs=verbs), service),)
+        text = agent.joined(*names, verbs=verbs, inherits=context.is_current)
+        return (_program(place, text, service),)
     content = agent.package(names[-1] if alone else None)
     launcher = _program(place, agent.launcher(content, *names), service)
     return _package(place, "current", content, None if alone else AGENT), launcher

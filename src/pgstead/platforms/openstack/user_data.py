@@ -10,15 +10,17 @@ import gzip
 import hashlib
 import json
 import math
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
+from pathlib import Path
 
 from pgstead import agent
 from pgstead.agent.common.units import format_size
 from pgstead.agent.on_call.cards import is_on_call
 from pgstead.errors import PlatformError
-from pgstead.machine import Machine
+from pgstead.machine import File, Machine
 from pgstead.platforms.cloud_init.first_boot import (
     Access,
     Archive,
@@ -111,7 +113,21 @@ def whole(
 
 def _archive(machine: Machine, data_ids: Sequence[str]) -> Archive:
     files = (*machine.software.files, *after_boot(machine, data_ids))
-    return archive_of([file for file in files if not (file.secret or file.bootstrap)])
+    return archive_of([shortened(file) for file in files if not (file.secret or file.bootstrap)])
+
+
+def shortened(file: File) -> File:
+    """A script without pgstead's own comments."""
+    if not file.content.startswith("#!"):
+        return file
+    lines = file.content.splitlines(keepends=True)
+    return replace(file, content="".join(line for line in lines if line not in _own_comments()))
+
+
+@cache
+def _own_comments() -> frozenset[str]:
+    texts = (script.read_text("utf-8") for script in Path(agent.__file__).parent.glob("*/*.sh*"))
+    return frozenset(re.findall(r"(?m)^ *# .+\n", "".join(texts)))
 
 
 def _split(archive: Archive, items: int) -> tuple[Archive, dict[str, str]]:
