@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(3000)]
 
 RELEASE = "cdf3c39a"
 CLUSTER = {
-    "postgres": {"slots": {"changes": {"database": "app"}}},
+    "postgres": {"upgrade": {"fallback": "1d"}},
     "load_balancer": {"members": 2, "metrics": {}},
     "timings": LONG_STALL | FEW_CHECKS,
 }

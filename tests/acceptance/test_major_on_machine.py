@@ -254,7 +254,7 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
         standby.call("lay")
         assert leader.call("swap", strict=True) == standby.call("swap") == {"new": True}
         leader.start()
-        assert leader.sql("SHOW synchronous_standby_names") == "*"
+        assert leader.sql("SHOW synchronous_standby_names") == "pgstead_nobody"
         standby.start(follows=leader)
         left = leader.call("finish")
         assert left["outdated"] == [outdated]

@@ -1,93 +1,190 @@
-"""Clients, pgbench and a subscriber in another cluster go on when the leader changes or dies."""
+"""A real subscriber acknowledges no commit, misses none in silence, and holds up nothing."""
 
-import subprocess
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
+import psutil
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from support.ledger import writing
-from support.members import eventually, kill, members
-from support.stack import SMALL, stack_in
+from pgstead.drills.table import TABLE
+from support.ledger import Ledger, writing
+from support.members import Members, eventually, kill, members
+from support.stack import UNTUNED, Stack, stack_in
+from support.subscriber import SLOT, Subscriber, subscribing
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(1200)]
 
-SERVER = {
-    "source": "postgres-server",
-    "name": "db",
-    "ca": "own",
-    "key_length": None,
-    "certificate_validity_period": 8760,
-    "certificate_early_renewal": 720,
-}
-COUNT = "SELECT count(*), coalesce(sum(id), 0) FROM orders"
+OF_SLOT = f"FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
+SKIPPED = "may have skipped rows in a failover"
 
 
-def test_they_go_on_over_a_switchover_and_a_killed_leader(folder: Path) -> None:
-    slots = {"archive": {"database": "app", "plugin": "pgoutput"}}
-    with (
-        TemporaryDirectory(prefix="pgstead-") as other,
-        stack_in(folder, "t-publisher") as shop,
-        stack_in(Path(other), "t-subscriber") as archive,
-    ):
-        shop.write({**SMALL, "postgres": {"members": 2, "slots": slots}})
-        shop.up()
-        archive.write(certificate_authorities={"own": {}}, modules={"db": SERVER})
-        archive.up()
-        admin = shop.dsn("--admin", "--database", "app", "--with-password")
-        way = make_conninfo(
-            "", **{**conninfo_to_dict(admin), "sslmode": "require", "sslrootcert": ""}
+@dataclass
+class Publisher:
+    stack: Stack
+    servers: Members
+    ledger: Ledger
+    subscriber: Subscriber
+
+    def await_copies(self) -> str:
+        """Returns the leader of the healthy cluster."""
+
+        def are_copied() -> bool:
+            with suppress(psycopg.OperationalError):
+                ask = f"SELECT count(*) {OF_SLOT}"
+                return all(self.servers.one(name, ask) for name in self.servers.postgres)
+            return False
+
+        eventually(are_copied, 120)
+        self.stack.becomes_whole(180)
+        return self.stack.leader()
+
+    def restart(self, member: str) -> None:
+        self.stack.run("start", str(self.stack.file), member)
+
+
+@contextmanager
+def publishing(folder: Path, version: int | None) -> Iterator[Publisher]:
+    platform: dict[str, object] = {"kind": "local"}
+    if version:
+        programs = Path(sys.prefix, f"postgresql-{version}/bin")
+        if not programs.is_dir():
+            pytest.skip(f"PostgreSQL {version} is not installed")
+        platform["binaries"] = {"postgresql": str(programs)}
+    postgres = {"members": 3, "slots": {SLOT: {"database": "app"}}}
+    with stack_in(folder, "t-publisher") as stack:
+        stack.write(
+            {**UNTUNED, "postgres": postgres}, platform=platform, sentinel={"enabled": False}
         )
-        table = "CREATE TABLE orders (id int PRIMARY KEY)"
-        with psycopg.connect(admin, autocommit=True) as session:
-            session.execute(table)
-            session.execute("GRANT ALL ON orders TO app")
-            session.execute("CREATE PUBLICATION archive FOR TABLE orders")
-        with psycopg.connect(archive.dsn("--admin"), autocommit=True) as session:
-            session.execute(table)
-            session.execute(
-                psycopg.sql.SQL(
-                    "CREATE SUBSCRIPTION archive CONNECTION {} PUBLICATION archive"
-                    " WITH (create_slot = false, slot_name = 'archive', copy_data = false)"
-                ).format(way)
-            )
-            servers, number = members(shop), 0
+        stack.up()
+        admin = stack.dsn("--admin", "--database", "app", "--with-password")
+        with writing(stack.dsn()) as ledger:
+            ledger.goes_on()  # the slot has changes that are older than the publication
+            with subscribing(admin) as subscriber:
+                subscriber.assert_agrees(ledger)
+                yield Publisher(stack, members(stack), ledger, subscriber)
 
-            def order() -> None:
-                nonlocal number
-                number += 1
-                with psycopg.connect(admin) as client:
-                    client.execute("INSERT INTO orders VALUES (%s)", [number])
 
-            def arrived() -> bool:
-                return session.execute(COUNT).fetchone() == (number, number * (number + 1) // 2)
+def lose_a_leader_that_only_the_subscriber_hears(cluster: Publisher) -> str:
+    """A large commit waits meanwhile, also once Patroni has given up both standbys."""
+    servers, leader = cluster.servers, cluster.await_copies()
+    standbys = servers.postgres.keys() - {leader}
+    receivers = [
+        psutil.Process(servers.one(name, "SELECT pid FROM pg_stat_wal_receiver"))
+        for name in standbys
+    ]
+    for receiver in receivers:
+        receiver.suspend()
+    everyone = 'ANY 1 ("postgres-1","postgres-2","postgres-3")'
+    eventually(lambda: servers.setting(leader, "synchronous_standby_names") == everyone, 60)
+    large = f"INSERT INTO {TABLE} SELECT -generate_series(1, 2000)"
+    waits = (
+        f"SELECT count(*) FROM pg_stat_activity WHERE query = '{large}' AND wait_event = 'SyncRep'"
+    )
+    has_all_it_gets = (
+        "SELECT bool_and(wait_event = 'WaitForStandbyConfirmation' OR flush_lsn >= '{}') FROM"
+        f" pg_stat_replication JOIN pg_stat_activity a USING (pid)"
+        f" WHERE a.application_name = '{SLOT}'"
+    )
+    client = psycopg.connect(cluster.ledger.dsn, autocommit=True)
+    client.pgconn.send_query(large.encode())
+    eventually(lambda: servers.one(leader, waits) == 1)
+    end = servers.one(leader, "SELECT pg_current_wal_flush_lsn()")
+    eventually(lambda: bool(servers.one(leader, has_all_it_gets.format(end))), 60)
+    assert servers.one(leader, waits) == 1
+    kill(cluster.stack, leader)
+    client.close()
+    for receiver in receivers:
+        receiver.resume()
+    # Without a synchronous standby Patroni elects nobody. On hosts, the agents do this.
+    eventually(lambda: "no leader" in str(cluster.stack.status()["problems"]), 90)
+    cluster.stack.run("failover", str(cluster.stack.file), "--yes")
+    cluster.ledger.goes_on()
+    assert any(servers.api(name).leads() for name in standbys)
+    return leader
 
-            with writing(shop.dsn()):
-                order()
-                eventually(arrived, 60)
-                before = shop.leader()
-                (standby,) = {"postgres-1", "postgres-2"} - {before}
-                there = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'"
-                eventually(lambda: servers.one(standby, there) == 1, 60)
-                shop.run("switchover", str(shop.file), "--yes")
-                order()
-                eventually(arrived, 60)
-                bench = ["pgbench", "-i", "-q", shop.dsn()]
-                subprocess.run(bench, check=True, capture_output=True)
-                shop.becomes_whole(120)  # the former leader restarts as a standby
-                eventually(lambda: servers.one(before, there) == 1, 60)
-                # Only a standby that Patroni has named may take over.
-                eventually(lambda: shop.roles()[before] in ("quorum standby", "sync standby"), 60)
-                kill(shop, standby)
-                eventually(servers.api(before).leads, 120)
-                # Patroni holds the leader lock a moment before PostgreSQL is promoted.
-                eventually(lambda: servers.one(before, "SELECT pg_is_in_recovery()") is False, 60)
-                eventually(lambda: servers.up("primary") == {before}, 60)
-                order()
-                eventually(arrived, 60)
-                bench = ["pgbench", "-c", "4", "-T", "5", shop.dsn()]
-                subprocess.run(bench, check=True, capture_output=True)
-            shop.run("start", str(shop.file), standby)
-            session.execute("DROP SUBSCRIPTION archive")
+
+def a_dead_standby_does_not_stall_it(cluster: Publisher) -> None:
+    standby = min(cluster.servers.postgres.keys() - {cluster.await_copies()})
+    kill(cluster.stack, standby)
+    cluster.subscriber.assert_agrees(cluster.ledger)
+    cluster.restart(standby)
+
+
+def a_silent_subscriber_keeps_its_session_but_delays_no_stop(cluster: Publisher) -> None:
+    servers, leader = cluster.servers, cluster.await_copies()
+    ((pid,),) = cluster.subscriber.server.sql("SELECT pid FROM pg_stat_subscription")
+    worker = psutil.Process(pid)
+    worker.suspend()
+    try:
+        silent = "SELECT count(*) FROM pg_stat_replication WHERE reply_time < now() - interval '7s'"
+        eventually(lambda: servers.one(leader, silent) == 1, 30)
+        sender = psutil.Process(servers.one(leader, f"SELECT active_pid {OF_SLOT}"))
+        servers.api(leader).restart(timeout=60)
+        log = cluster.stack.run("logs", str(cluster.stack.file), leader, "--lines=2000").stdout
+        (end,) = (
+            line for line in log.splitlines() if f"[{sender.pid}]" in line and "terminat" in line
+        )
+        assert "administrator command" in end
+    finally:
+        worker.resume()
+    cluster.subscriber.assert_agrees(cluster.ledger)
+
+
+def a_subscriber_that_keeps_failing_is_a_problem(cluster: Publisher) -> None:
+    server = cluster.subscriber.server
+    server.sql(f"ALTER TABLE {TABLE} ADD CONSTRAINT never CHECK (false) NOT VALID")
+    eventually(lambda: "keeps failing" in str(cluster.stack.status()["problems"]), 150)
+    server.sql(f"ALTER TABLE {TABLE} DROP CONSTRAINT never")
+    cluster.subscriber.assert_agrees(cluster.ledger)
+    cluster.stack.becomes_whole(120)
+
+
+def a_slot_that_the_subscriber_made_is_held_too(cluster: Publisher) -> None:
+    servers, leader = cluster.servers, cluster.await_copies()
+    servers.execute(leader, "SELECT pg_create_logical_replication_slot('own', 'pgoutput')")
+    cluster.stack.up()
+    is_held = "SELECT failover FROM pg_replication_slots WHERE slot_name = 'own'"
+    eventually(lambda: servers.one(leader, is_held) is True)
+    assert cluster.stack.plan() == {}
+
+
+@pytest.mark.parametrize("version", [17, 18])
+def test_a_subscriber_is_held_behind_the_standbys(own_folder: Path, version: int) -> None:
+    with publishing(own_folder, version) as cluster:
+        former = lose_a_leader_that_only_the_subscriber_hears(cluster)
+        cluster.subscriber.assert_agrees(cluster.ledger)
+        cluster.restart(former)
+        a_dead_standby_does_not_stall_it(cluster)
+        a_silent_subscriber_keeps_its_session_but_delays_no_stop(cluster)
+        a_subscriber_that_keeps_failing_is_a_problem(cluster)
+        a_slot_that_the_subscriber_made_is_held_too(cluster)
+
+
+def test_before_17_only_a_failover_that_skips_rows_is_a_problem(own_folder: Path) -> None:
+    with publishing(own_folder, None) as cluster:
+        stack, servers, leader = cluster.stack, cluster.servers, cluster.await_copies()
+        if int(str(servers.setting(leader, "server_version_num"))) >= 170000:
+            pytest.skip("this system's PostgreSQL is not older than 17")
+        assert "may skip rows in a failover" in " ".join(stack.run("plan").stderr.split())
+        stack.run("switchover", str(stack.file), "--yes")
+        leader = cluster.await_copies()
+        with cluster.subscriber.paused():
+            cluster.ledger.goes_on()
+            kill(stack, leader)
+            cluster.ledger.goes_on()
+            assert SKIPPED in str(stack.status()["problems"])
+        cluster.subscriber.assert_agrees(cluster.ledger)
+        assert SKIPPED not in str(stack.status())
+        cluster.restart(leader)
+
+        lose_a_leader_that_only_the_subscriber_hears(cluster)
+        assert cluster.subscriber.missing(cluster.ledger)
+        (problem,) = (text for text in stack.status(code=1)["problems"] if SKIPPED in text)
+        servers.execute(stack.leader(), problem.split("`")[1])
+        assert SKIPPED not in str(stack.status())

@@ -19,6 +19,7 @@ from pgstead.agent.failover.decision import FAILOVER_PERIOD, MOST_FAILOVERS, nex
 from pgstead.agent.failover.gate import GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.observation import EtcdView, Observation, OwnServer, Promise
+from pgstead.agent.failover.proof import needs_leader
 from pgstead.agent.failover.succession import LeaderState, guard_step, leader_note, nominee
 from pgstead.sentinel import invariants
 from pgstead.sentinel.decision import judge
@@ -161,6 +162,7 @@ class Agent:
             promise=self.promise,
             blocks=bool(server.refuses) or not self.model.setup.blocks,
             overdue=now - self.promised > 3 * STALL,
+            leader_needed=view is not None and needs_leader(view, self.model.world.roster),
         )
 
     def _act(self, step: steps.FailoverStep, view: EtcdView | None) -> Process:

@@ -25,6 +25,7 @@ from support.ledger import Ledger, writing
 from support.lived_in import Contents, contents, differences
 from support.s3 import WEED, s3
 from support.stack import Stack
+from support.subscriber import SLOT, Subscriber, subscribing
 from support.webhook import Hook, webhook
 
 Answer = TypeVar("Answer")
@@ -140,6 +141,7 @@ class Production:
     expected: Contents
     printed: dict[str, str]
     first_alerts: list[dict[str, str]]
+    subscriber: Subscriber
 
     @property
     def cluster(self) -> dict[str, Any]:
@@ -151,6 +153,7 @@ class Production:
         self.ledger.goes_on(rows=10)
         assert self.ledger.lost() == ()
         assert self._differences(self.admin) == []
+        assert not self.subscriber.missing(self.ledger)
 
     def await_equal_members(self) -> list[str]:
         """The cluster is healthy, and each member has the lived-in database.
@@ -214,9 +217,20 @@ def in_production(
         admin = stack.dsn("--admin", "--with-password")
         lived_in.before_backup(admin, tablespace=EARLY, slot=False)
         expected = contents_at_rest(admin)
-        with writing(stack.dsn("--for", "libpq", "--with-password")) as ledger:
+        with (
+            writing(stack.dsn("--for", "libpq", "--with-password")) as ledger,
+            subscribing(make_conninfo(admin, dbname="app")) as subscriber,
+        ):
             yield Production(
-                platform, stack, hook, admin, ledger, expected, printed, list(hook.posted)
+                platform,
+                stack,
+                hook,
+                admin,
+                ledger,
+                expected,
+                printed,
+                list(hook.posted),
+                subscriber,
             )
 
 
@@ -225,5 +239,6 @@ def _turn_everything_on(document: dict[str, Any]) -> None:
     document["cluster"]["load_balancer"]["pooler"] = {"mode": "transaction"}
     postgres = document["cluster"]["postgres"]
     postgres["roles"] = {"analyst": {}, "worker": {}, "stranger": {}}
+    postgres["slots"] = {SLOT: {"database": "app"}}
     grants = {"analyst": "read", "worker": "write"}
     postgres.setdefault("databases", {})["app"] = {"grants": grants}

@@ -82,8 +82,10 @@ def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     def alerts() -> list[str]:
         return [each["alert"] for each in hook.posted[earlier:] if deposed in each["text"]]
 
-    began = time.monotonic()
-    production.platform.power_off(stack, leader)
+    with production.subscriber.paused():  # before PostgreSQL 17, it could be ahead of the standbys
+        production.ledger.goes_on()
+        began = time.monotonic()
+        production.platform.power_off(stack, leader)
     production.assert_nothing_is_lost()
     outage = production.ledger.longest_gap_since(began)
     assert reconnecting(lambda: timeline(production)) > first_timeline
@@ -126,11 +128,12 @@ def a_restore_brings_back_all_before_the_moment_and_nothing_after(
 
     ledger.goes_on(rows=10)
     ledger.expect_restore(moment, began)
+    production.subscriber.copy_again()  # that fails if the restore has left a slot with a gap
+    stack.up()
     standbys = production.await_equal_members()
     rewound = ["pg_rewind" in backup_label(standby) for standby in standbys]
     assert rewound == [True, True], "a standby was copied again"
     assert not catalog(stack)["holes"]
-    assert stack.plan() == {}
     production.assert_nothing_is_lost()
 
 

@@ -90,7 +90,7 @@ def _after_failover(scope: PatroniScope, lost: Collection[str]) -> tuple[Writes,
         return Writes.FAILOVER, ""
     if not settings.get("synchronous_mode_strict"):
         return Writes.FAILOVER, "no standby confirms them meanwhile"
-    # For want of a candidate, Patroni sets synchronous_standby_names to *, which ignores tags.
+    # For want of a candidate, any member acknowledges commits.
     if others := [name for name in scope.members if name not in (*lost, *scope.may_lead)]:
         return Writes.FAILOVER, f"{' or '.join(others)} has to confirm them meanwhile"
     return Writes.WAIT, "replication is strict, and no standby is left"

@@ -19,6 +19,10 @@ FILLER = f"{SCHEMA}.filler"
 
 DROP = f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE"
 
+_PUBLICATIONS = """
+SELECT pubname FROM pg_catalog.pg_publication WHERE puballtables AND pubname !~ '^pgstead_' AND
+  pg_catalog.current_database() IN (SELECT database FROM pg_catalog.pg_replication_slots)"""
+
 SECONDS = 10.0
 """For a connection, and for an answer."""
 
@@ -48,6 +52,10 @@ class Table:
             f"{DROP}; CREATE SCHEMA {SCHEMA}; CREATE TABLE {TABLE} (id bigint NOT NULL);"
             f" CREATE TABLE {FILLER} (content text)"
         )
+
+    def publications(self) -> list[str]:
+        """Those that would send it to a subscriber, which lacks it. Raises `NotReady`."""
+        return [str(name) for (name,) in self._answer(_PUBLICATIONS)]
 
     def fill(self, size: int, *, row_bytes: int = 1000, deadline: float = DEADLINE) -> None:
         """Commit about `size` bytes of WAL. Raises `NotReady`."""

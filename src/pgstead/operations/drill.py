@@ -347,6 +347,7 @@ def _setup(
         )
     endpoints = _endpoints(session)
     primary = connections(session)[Target.PRIMARY]
+    _warn_of_publications(Table(endpoints.primary, stop.pause), tell)
 
     def start_for(cluster: DrilledCluster, fault: str) -> Load:
         frozen, used = fault in FREEZING, endpoints
@@ -373,6 +374,14 @@ def _setup(
         patience,
         start_for,
     )
+
+
+def _warn_of_publications(table: Table, tell: Callable[[str], None]) -> None:
+    if names := table.publications():
+        tell(
+            f"warning: publication {', '.join(names)} includes the drill's tables, and a"
+            " subscription stops until it has them; see docs/drills.md"
+        )
 
 
 def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[DrillSetup, Fault]:

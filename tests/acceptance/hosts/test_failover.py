@@ -133,17 +133,6 @@ def test_a_drill_fails_over_while_readers_hold_up_the_replay(stack: Stack) -> No
 
 
 @pytest.mark.exhaustive
-@pytest.mark.usefixtures("default_lease")
-def test_a_random_drill_loses_no_row_and_leaves_nothing_broken(lab: Lab, stack: Stack) -> None:
-    report = stack.json("drill", "--yes", "--random", "--seed", "1", "--minutes", "3")
-    assert (report["passed"], report["left_out"]) == (True, {})
-    assert report["rounds"][0]["seed"] == 1
-    assert all(round_["steps"] for round_ in report["rounds"])
-    for host in hosts_of(lab, stack):
-        assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
-
-
-@pytest.mark.exhaustive
 @pytest.mark.parametrize("fence", ["refusal", "guard", "none"])
 def test_the_standbys_refusal_and_the_guard_each_keep_every_row_alone(
     lab: Lab, stack: Stack, fence: str

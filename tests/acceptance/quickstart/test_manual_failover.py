@@ -47,7 +47,7 @@ def test_a_loss_must_be_accepted_and_the_discarded_wal_is_kept(stack: Stack) -> 
 
         assert stack.json("failover", file, "--yes", "--accept-loss")["to"] == lagging
         assert not servers.one(lagging, "SELECT pg_is_in_recovery()")
-        assert servers.setting(lagging, "synchronous_standby_names")
+        assert "postgres-" in str(servers.setting(lagging, "synchronous_standby_names"))
         for name in (ahead, leader):
             platform.start(name)
     stack.becomes_whole(180)

@@ -13,7 +13,7 @@ import pytest
 
 from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY, AWAITED_KEY, HOLD_KEY, LAST_LEADER_KEY
-from pgstead.agent.failover.proof import Proof, prove
+from pgstead.agent.failover.proof import Proof, WalReport, needs_leader, prove
 from pgstead.agent.failover.succession import (
     AwaitProof,
     FetchWal,
@@ -35,6 +35,7 @@ SLOTS = config(slots={"cdc": {"type": "logical"}})
 OLD_SOURCE = ADDRESSES["a"]
 
 PROVED = {
+    "empty sync, permanent slots": succession("abc", sync(""), SLOTS, b=9, c=9),
     "two: the standby has acknowledged everything": succession("ab", sync("b"), b=9),
     "three: the other standby is behind": succession("abc", b=9, c=8),
     "three: the other standby is level": succession("abc", b=9, c=9),
@@ -129,13 +130,9 @@ WAITING = {
         succession("abc", sync(""), never_lead="c", b=9),
         "ac",
     ),
-    "empty sync: the leader has noted a receiver that is no member": (
+    "empty sync: the leader has noted a member that has left": (
         succession("abc", sync(""), note("bcx"), b=9, c=9),
         "ax",
-    ),
-    "empty sync, permanent slots: a subscriber may have acknowledged": (
-        succession("abc", sync(""), SLOTS, b=9, c=9),
-        "a",
     ),
 }
 
@@ -319,7 +316,7 @@ NOTES = {
         "b",
         5,
     ),
-    "any receiver acknowledges": ("abc", [sync(""), note("b")], leading("", 0, x=9), "bx", 0),
+    "any member acknowledges": ("abc", [sync(""), note("b")], leading("abc", c=9, x=9), "bc", 0),
     "mode on needs no position": ("abc", [MODE_ON, sync("b")], leading("b", b=9), "b", 0),
 }
 
@@ -337,3 +334,21 @@ def test_a_leader_notes_nothing_before_sync_names_it() -> None:
     assert (
         leader_note("b", seen.view, seen.roster, replace(leading("ac"), end=WalEnd(2, 9))) is None
     )
+
+
+def test_the_successor_is_one_that_keeps_the_subscribers_slots() -> None:
+    def step(**reports: int | WalReport) -> object:
+        seen = succession("abc", **reports)
+        return guard_step("b", seen.view, seen.roster, seen.reports, patient=False)
+
+    assert step(b=9, c=wal(9, slots=1)) == step(b=9, c=wal(8, slots=1)) == HandOver("c")
+    assert step(b=wal(8, slots=1), c=9) == FetchWal("c")
+    assert step(b=wal(9, slots=1), c=wal(9, slots=1)) == Promote()
+
+
+def test_a_leader_is_needed_while_too_few_standbys_can_witness() -> None:
+    seen = succession("abcde", leader("a"), sync(""), b=9, c=9, d=9)
+    assert needs_leader(seen.view, seen.roster)
+    seen = succession("abc", leader("a"), sync(""), SLOTS, b=9, c=9)
+    assert not needs_leader(seen.view, seen.roster)
+    assert needs_leader(seen.view, seen.roster, catching_up=["c"])

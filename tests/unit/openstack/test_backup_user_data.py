@@ -6,6 +6,7 @@ import base64
 import json
 import re
 import subprocess
+import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -93,7 +94,7 @@ def test_beside_large_programs_tasks_are_left_out_with_a_warning(
     blueprint = built(**more)
     member = member_of(blueprint)
     assert_fits_with_its_guard(member)
-    always = {"succession", "readiness", "lease", "idle-clients"}
+    always = {"succession", "readiness", "lease", "idle-clients", "subscribers"}
     assert tasks_of(member) | {"backup"} == {*FORMER_SERVICES, *always}
     assert ("backup" in tasks_of(member)) == ("backup" in more)
     assert [one for one in blueprint.warnings if "runs without failover" in one]
@@ -127,7 +128,7 @@ def test_the_first_boot_unpacks_every_program_before_it_starts_any(
             there = tmp_path / "root" / file.path.lstrip("/")
             assert not file.secret
             assert there.stat().st_mode & 0o777 == file.mode
-            assert there.read_text() == file.content
+            assert there.read_text() == user_data.shortened(file).content
 
 
 def test_the_backup_program_has_all_that_a_machine_calls_by_itself() -> None:
@@ -140,3 +141,25 @@ def test_the_backup_program_has_all_that_a_machine_calls_by_itself() -> None:
     table = joined_files(text)["pgstead.agent.backups.main"].partition("VERBS")[2].partition("}")[0]
     called -= {"verify", "tidy"}  # user data has no room for checks
     assert called == {*OWN_VERBS, "relay"} == set(re.findall(r'"([\w-]+)":', table))
+
+
+_DESCRIBE_NAMES = """
+import json
+print(json.dumps({
+    f"{module} {name}": [str(getattr(value, key, "")) for key in ("__module__", "__name__")]
+    + [value] * isinstance(value, (str, int, float))
+    for module in list(sys.modules) if module.startswith("pgstead")
+    for name, value in vars(sys.modules[module]).items()
+}))"""
+
+
+def test_a_program_that_inherits_names_gets_those_that_it_would_import() -> None:
+    def names(*, inherits: bool) -> dict[str, object]:
+        sources = ("failover/watch.py", "alerts/task.py", "backups/jobs.py", SOURCE)
+        text = agent.joined(*sources, inherits=inherits).removesuffix(", True)\n") + ")"
+        argv = [sys.executable, "-IS"]
+        return json.loads(subprocess.check_output(argv, input=text + _DESCRIBE_NAMES, text=True))
+
+    imported, inherited = names(inherits=False), names(inherits=True)
+    assert len(imported) > 500
+    assert {name: inherited.get(name) for name in imported} == imported

@@ -171,6 +171,21 @@ def test_the_plan_of_a_stack_from_0_4_0_restarts_nothing(file: Path) -> None:
 
 
 @pytest.mark.parametrize("file", ["release-0.4.0"], indirect=True)
+def test_with_subscribers_its_members_restart_once(file: Path) -> None:
+    """A Patroni of that release lets a subscriber acknowledge commits."""
+    transfer.moved(file)
+    up(file, ASKING)
+    slots = "    slots: {cdc: {database: app}}\n    upgrade:"
+    before = file.read_text()
+    for text, restarts in ((before.replace("    upgrade:", slots), 3), (before, 0)):
+        file.write_text(text)
+        with open_session(file) as session:
+            changes = planning.make(session).changes
+        assert sum(change.exclusive for change in changes if change.kind == "machine") == restarts
+        up(file, ASKING)
+
+
+@pytest.mark.parametrize("file", ["release-0.4.0"], indirect=True)
 def test_records_of_unfinished_work_of_format_1_open_whole(file: Path) -> None:
     entries = json.loads((RELEASED / "release-0.4.0/journal.json").read_text())
     records = {name: content for name, content in entries.items() if f"{name}.header" in entries}

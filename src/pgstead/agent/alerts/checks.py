@@ -24,6 +24,9 @@ from pgstead.agent.alerts.limits import (
     OLD_TRANSACTION,
     PASSWORD_NOTICE,
     POOLER_SECONDS,
+    READER_FAILING,
+    READER_GONE,
+    READER_RETRY,
     STANDBY_LAG,
 )
 from pgstead.agent.alerts.problems import how_to_drop, is_subscribers, slot_findings
@@ -524,6 +527,31 @@ def _check_replay(server: CheckedServer) -> Iterator[Finding]:
         )
 
 
+def _check_subscribers(server: CheckedServer) -> Iterator[Finding]:
+    for reader in server.facts.get("readers", ()):
+        name, stalled, tried = reader["name"], reader["stalled"], reader["tried"]
+        if reader["doubted"]:
+            first = "" if reader["active"] else "this ends if it reconnects without a gap; if not, "
+            yield Finding(
+                f"the subscriber of replication slot {name} may have skipped rows in a failover",
+                "slot",
+                f"{first}compare its tables or copy them again, and then run"
+                f" `SELECT pg_replication_origin_drop('{reader['mark']}')`",
+                key=f"slot {name} gap",
+            )
+        retries = tried is not None and tried < READER_RETRY and stalled > READER_FAILING
+        if retries or (not reader["active"] and stalled > READER_GONE):
+            yield Finding(
+                f"the subscriber of replication slot {name} has read nothing for"
+                f" {rough_span(stalled)}, and keeps failing{'' if retries else ' or is gone'}",
+                "slot",
+                "look for the error in its log and in `pgstead logs`; for a publication that does"
+                " not exist, see docs/logical-replication.md",
+                key=f"slot {name} reader",
+                severity=PROBLEM if retries else WARNING,
+            )
+
+
 def _check_slot_copies(server: CheckedServer) -> Iterator[Finding]:
     """A standby that is new or was rewound lacks the WAL of a slot that nobody has read since."""
     for slot in server.facts["slots"]:
@@ -600,6 +628,7 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_passwords,
     _check_databases,
     _check_subscriptions,
+    _check_subscribers,
     _check_import,
 )
 _OF_A_STANDBY: Sequence[Check] = (_check_replay, _check_slot_copies)

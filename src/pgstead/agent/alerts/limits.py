@@ -73,6 +73,13 @@ it, so the site must lag by two files of WAL too."""
 UNREAD = 2**30
 """The WAL that may be kept for an inactive slot."""
 
+READER_FAILING, READER_RETRY = 60, 15
+"""A subscriber keeps failing if its slot has not advanced for the first time, although it has
+connected within the second. PostgreSQL's own subscriptions try every 5 s."""
+
+READER_GONE = 300
+"""How long a slot may go unread. Before version 17, PostgreSQL does not tell of failed attempts."""
+
 # -- backups
 
 MANY_WAITING = 8

@@ -19,6 +19,7 @@ from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
 from pgstead.agent.postgres.row_security import BYPASSES
+from pgstead.agent.postgres.slot_readers import READERS_QUERY
 from pgstead.agent.postgres.subscriptions import MARKS_QUERY, OUTAGE_MARK
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
@@ -133,6 +134,8 @@ SELECT ARRAY(SELECT one FROM (
   FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
     LEFT JOIN ({MARKS_QUERY}) marks ON marks.oid = s.oid
   ORDER BY 2, 1) one) AS subscriptions"""
+
+_READERS_QUERY = f"SELECT ARRAY(SELECT reader FROM ({READERS_QUERY}) reader) AS readers"
 
 _ERRORS_SINCE_15 = """(
   SELECT json_build_object('apply', apply_error_count, 'copy', sync_error_count)
@@ -339,6 +342,8 @@ class ServerReader:
                 found.update(_document(ask, _TEMPORARY_QUERY))
             except OSError as error:
                 found.update(temporary=[], temporary_error=str(error))
+            if not found["standby"] and any(slot["logical"] for slot in found["slots"]):
+                found.update(_document(ask, _READERS_QUERY))
             found["subscriptions"] = []
             if found["subscribes"] and not found["standby"]:
                 counts = int(found["settings"]["server_version_num"]) >= 150000  # noqa: PLR2004

@@ -80,6 +80,7 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
         **({"max_active_replication_origins": "1000"} if major >= 18 else {}),  # noqa: PLR2004
         **({"archive_library": ""} if major >= 15 else {}),  # noqa: PLR2004
         **({"event_triggers": "off"} if major >= 17 else {}),  # noqa: PLR2004
+        **({"synchronized_standby_slots": ""} if major >= 17 else {}),  # noqa: PLR2004
         "shared_preload_libraries": ",".join(_preloaded(server, copy)),
         "shared_buffers": f"{buffers}MB",
         "maintenance_work_mem": f"{min(buffers // 2, 1024)}MB",  # for amcheck's Bloom filter

@@ -61,8 +61,7 @@ class ClusterState:
     that the history knows of (0 for none). `position` is how far the leader was when it last told,
     and `most_lag` how much of that a candidate may lack, in bytes. A commit waits for `node_count`
     standbys; with `strict`, also while there are none. A cluster that `follows` another site has
-    no commits, and Patroni ignores its synchronous mode. `has_slots` is whether Patroni keeps
-    permanent slots, for receivers of WAL that are no members.
+    no commits, and Patroni ignores its synchronous mode.
     """
 
     leader: LeaderKey | None = None
@@ -79,7 +78,6 @@ class ClusterState:
     strict: bool = False
     node_count: int = 1
     follows: bool = False
-    has_slots: bool = False
 
     @property
     def is_strict(self) -> bool:
@@ -145,7 +143,6 @@ def cluster_state(patroni: Mapping[str, Stored]) -> ClusterState | None:
         strict=switch_text(config.get("synchronous_mode_strict")) == "on",
         node_count=max(_whole_number(config.get("synchronous_node_count"), 1), 1),
         follows=bool(config.get("standby_cluster")),
-        has_slots=bool(config.get("slots")),
     )
 
 

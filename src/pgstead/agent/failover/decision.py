@@ -96,7 +96,7 @@ def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
     """Suspect a leader that has failed, and make the promise once the others agree."""
     own_vote, server = view.vote_of(seen.me), seen.server
     can_vote = server.standby and server.streamed and not seen.trouble and view.leader != seen.me
-    if not (seen.leader_failed and can_vote) or hindrance(view, failed_long=seen.failed_long):
+    if not (seen.leader_failed and can_vote) or _is_hindered(seen, view):
         return _vote(seen, view, WITHDRAWN) if own_vote in (SUSPECTS, REVOKED) else Wait()
     if own_vote != SUSPECTS:
         return _vote(seen, view, SUSPECTS)
@@ -104,6 +104,10 @@ def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
         return Wait(closely=True)
     lease, after = view.cluster.leader.lease, view.votes[seen.me].revision
     return MakePromise(Promise(view.leader, view.address, view.term, lease, after))
+
+
+def _is_hindered(seen: Observation, view: EtcdView) -> bool:
+    return seen.leader_needed or bool(hindrance(view, failed_long=seen.failed_long))
 
 
 def _enough_agree(view: EtcdView) -> bool:
@@ -118,7 +122,7 @@ def _in_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> Fa
     if own_vote == WITHDRAWN:
         return Lift()
     keeps_promise = bool(own_vote) and seen.blocks and seen.server.streamed and not seen.overdue
-    is_hindered = hindrance(view, failed_long=seen.failed_long) or not _enough_agree(view)
+    is_hindered = _is_hindered(seen, view) or not _enough_agree(view)
     if not keeps_promise or is_hindered:
         return _vote(seen, view, WITHDRAWN)
     if own_vote == SUSPECTS:

@@ -42,6 +42,7 @@ from pgstead.agent.failover.wal_reports import (
     relayed_reports,
     wal_session,
 )
+from pgstead.agent.postgres.standby_settings import COMMITS, any_of
 
 _PATIENT_SECONDS = 1.0
 """For the other members to report, before the key is given to one that is ahead."""
@@ -250,20 +251,19 @@ class PromotionGuard:
             _say(text)
 
 
-def require_a_standby(member: LocalMember) -> bool:
+def require_a_standby(member: LocalMember, roster: Roster) -> bool:
     """Make sure that commits will wait for a standby. Returns whether that had to be added.
 
-    Patroni 4.1 promotes a former leader without `synchronous_standby_names` if the key `sync` names
-    no standby, also in strict mode (`process_sync_replication_prepromote` in patroni.ha).
+    That is for a Patroni that has been running since before it got patroni/standby_names.py.
     """
     file = f"{member.data}/postgresql.conf"
     with open(file, encoding="utf-8", errors="surrogateescape") as stream:
         text = stream.read()
-    if "\nsynchronous_standby_names" in text:
+    if f"\n{COMMITS}" in text:
         return False
-    write_durably(file, f"{text}\nsynchronous_standby_names = '*'\n", only_writer=True)
+    write_durably(file, f"{text}\n{COMMITS} = '{any_of(roster.addresses)}'\n", only_writer=True)
     with closing(SqlSession(member, crowded=True)) as session:
         session.rows("SELECT pg_reload_conf()")
-        if not wait_until(lambda: session.rows("SHOW synchronous_standby_names")[0][0], 10, 0.02):
+        if not wait_until(lambda: session.rows(f"SHOW {COMMITS}")[0][0], 10, 0.02):
             raise PromotionRefused("its commits would not wait for a standby")
     return True

@@ -51,7 +51,7 @@ class Vote:
 class LastLeader(NamedTuple):
     """The last member that was allowed to lead, and the highest timeline that was taken.
 
-    `standbys` may have acknowledged commits; some may be no members, or no longer. The key
+    `standbys` may have acknowledged commits; some may have left the cluster. The key
     `sync` describes every commit after the position `since`. That is None if it is not known.
     """
 
@@ -199,6 +199,7 @@ class Observation:
     `failed_long` is whether that has lasted for Patroni's `ttl`. `blocks` is whether the packet
     filter keeps the promise. The promise is `overdue` once the others have had enough time to make
     theirs, or if an earlier process made it. `trouble` is why this agent cannot take part.
+    `leader_needed` is whether the guard would wait for the leader that has failed.
     """
 
     me: str
@@ -210,6 +211,7 @@ class Observation:
     blocks: bool = False
     overdue: bool = False
     trouble: str = ""
+    leader_needed: bool = False
 
 
 def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:

@@ -53,7 +53,8 @@ class WalReport:
     `end` is a lower bound, and exact once the server has `replayed` its own WAL. A server that was
     copied from a backup is `catching_up` until it has what the leader had when the copy began.
     `source` is the address that it is told to stream from; it is empty while the server still
-    streams from another. `backlog` is how many bytes it has received but not replayed.
+    streams from another. `backlog` is how many bytes it has received but not replayed. `slots`
+    is the number of subscribers' slots that would work if it were promoted.
     """
 
     end: WalEnd
@@ -62,6 +63,7 @@ class WalReport:
     catching_up: bool = False
     source: str = ""
     backlog: int = 0
+    slots: int = 0
 
 
 class Group(NamedTuple):
@@ -119,6 +121,14 @@ def prove(
     return Proof(holds, ahead, tuple(sorted(needed - witnesses - {*ahead})))
 
 
+def needs_leader(view: EtcdView, roster: Roster, catching_up: Sequence[str] = ()) -> bool:
+    """Whether the standbys that run are too few for a proof, whatever WAL they have."""
+    running = {member.name for member in view.standbys} - {*catching_up}
+    return all(
+        len(group.members - running) >= group.copies for group in commit_groups(view, roster)
+    )
+
+
 def is_stray(name: str, report: WalReport, view: EtcdView) -> bool:
     """Whether a member is on a timeline that no promotion has recorded, and did not lead last."""
     has_led = view.last_leader is not None and view.last_leader.member == name
@@ -143,11 +153,10 @@ def commit_groups(view: EtcdView, roster: Roster) -> Iterator[Group]:
     members, noted = frozenset(addresses_of(view, roster)), frozenset(last.standbys if last else ())
 
     # Two members have each commit, whatever the key `sync` says. While that names no standby,
-    # Patroni lets any receiver of WAL acknowledge: also a member that never leads, and also a
-    # subscriber or another site, for which Patroni keeps a permanent slot.
+    # any member acknowledges, also one that never leads (patroni/standby_names.py).
     if sync.standbys:
         yield Group((members - roster.never_lead) | sync.members | noted, 2)
-    elif not (sync.leader and cluster.has_slots):
+    else:
         yield Group(members | noted, 2)
 
     # Patroni's own rule. In quorum mode it drops a lost standby from `sync` before the others have

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.keys import LAST_LEADER_KEY
@@ -61,7 +61,8 @@ def guard_step(
     is_better = own.replayed and best in proof.ahead
     # With as much WAL as the other, a last choice has the key because a person has named it.
     gives_way = me in view.last_choices and best and reports[best].end < own.end
-    is_unsuited = me in view.unfit or me not in trusted or gives_way
+    loses_slots = best and reports[best].slots > own.slots and not view.held
+    is_unsuited = me in view.unfit or me not in trusted or gives_way or loses_slots
     if (best and is_unsuited) or (is_better and reports[best].end.timeline > own.end.timeline):
         return HandOver(best)
     sources = [name for name in proof.ahead if reports[name].end.timeline == own.end.timeline]
@@ -80,9 +81,14 @@ def guard_step(
 
 
 def furthest_candidate(view: EtcdView, reports: Mapping[str, WalReport]) -> str:
-    """Of the standbys that may lead, the one with most WAL; empty if there is none."""
+    """Of the standbys that may lead, the one with most WAL; empty if there is none.
+
+    One that would lose a subscriber's slot is a last choice.
+    """
     ends = {name: report.end for name, report in reports.items() if not report.primary}
-    return view.best_of(ends)
+    most = max((reports[name].slots for name in filter(view.may_lead, ends)), default=0)
+    losing = (name for name in ends if reports[name].slots < most)
+    return replace(view, last_choices=view.last_choices.union(losing)).best_of(ends)
 
 
 def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) -> Proof:
@@ -188,9 +194,10 @@ def leader_note(me: str, view: EtcdView, roster: Roster, state: LeaderState) -> 
     in_force = state.waits_for - len(state.names - voters) >= len(voters) - sync.quorum
     if since is None and voters and in_force and view.cluster.mode is Mode.QUORUM:
         since = state.end
-    # Without voters, any receiver of WAL acknowledges. It counts, like a member that has left or
-    # may no longer lead, until a lasting voter has all that it may have acknowledged.
-    standbys = (voters or frozenset(state.flushed)) | frozenset(last.standbys if last else ())
+    # A member that has left or may not lead counts until a lasting voter has all that it may have
+    # acknowledged.
+    standbys = voters or state.names.intersection(state.flushed)
+    standbys |= frozenset(last.standbys if last else ())
     lasting = (state.flushed.get(name, 0) for name in voters & roster.candidates)
     if voters and max(lasting, default=0) >= (since or state.end).position:
         standbys &= voters | roster.candidates

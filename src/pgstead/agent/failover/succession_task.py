@@ -136,7 +136,7 @@ class _Succession:
         quorum = re.fullmatch(r"ANY (\d+) \((.+)\)", setting)
         return LeaderState(
             WalEnd(timeline_of(segment), parse_lsn(position)),
-            waits_for=int(quorum[1]) if quorum and quorum[2] != "*" else 0,
+            waits_for=int(quorum[1]) if quorum else 0,
             names=frozenset(name.strip('" ') for name in quorum[2].split(","))
             if quorum
             else frozenset(),

@@ -15,7 +15,7 @@ from pgstead.agent.failover.cluster import stored_json
 from pgstead.agent.failover.observation import EtcdView
 from pgstead.agent.failover.proof import WalReport
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER
-from pgstead.agent.postgres.wal_positions import COPIED_AT
+from pgstead.agent.postgres.wal_positions import COPIED_AT, SLOT_LACKS_WAL
 
 STATE_QUERY = f"""
 SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(),
@@ -24,7 +24,10 @@ SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(),
     AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream')),
   substring(' ' || current_setting('primary_conninfo') FROM ' host=''?([^ '']+)'),
   (SELECT sender_host FROM pg_stat_get_wal_receiver()),
-  pg_read_file('{COPIED_AT}', 0, 100, true)"""  # noqa: S608 - a constant
+  pg_read_file('{COPIED_AT}', 0, 100, true),
+  (SELECT count(*) FROM pg_get_replication_slots() WHERE plugin IS NOT NULL AND NOT temporary
+    AND slot_name !~ '^pg(stead|_[0-9]+_sync)_' AND wal_status <> 'lost'
+    AND NOT {SLOT_LACKS_WAL})"""  # noqa: S608 - a constant
 """For `wal_report`. A standby starts its WAL receiver only when it has replayed its own WAL."""
 
 END_QUERY = "IDENTIFY_SYSTEM"
@@ -49,7 +52,7 @@ ANSWER_SECONDS = 3.0
 
 def wal_report(state: list[str], identity: list[str]) -> WalReport:
     """From the rows of `STATE_QUERY` and of `END_QUERY`, as texts, asked in this order."""
-    recovering, received, backlog, waits_for_wal, configured, sender, copied_at = state
+    recovering, received, backlog, waits_for_wal, configured, sender, copied_at, slots = state
     end = WalEnd(int(identity[1]), parse_lsn(identity[2]))
     # WAL that it has received on a later timeline is not part of `end` before replay is there.
     has_streamed = bool(received) and parse_lsn(received) <= end.position
@@ -60,12 +63,15 @@ def wal_report(state: list[str], identity: list[str]) -> WalReport:
         catching_up=bool(copied_at) and end < WalEnd(*map(int, copied_at.split())),
         source=configured if sender in ("", configured) else "",
         backlog=int(backlog),
+        slots=int(slots),
     )
 
 
 def relayed_text(report: WalReport, term: int) -> str:
     """For a member's key in etcd. The report must have been read after the `term` began."""
-    return json.dumps({**vars(report), "term": term})
+    fields = {**vars(report), "term": term}
+    del fields["slots"]  # the guard of pgstead 0.4.0 takes no other fields
+    return json.dumps(fields)
 
 
 def relayed_reports(view: EtcdView) -> dict[str, WalReport]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from pgstead.agent.common.files import read_text
 from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS, VOTE_KEYS
 from pgstead.agent.daemon.member import address_in
 from pgstead.agent.daemon.tasks import Agent, task
@@ -31,6 +32,7 @@ from pgstead.agent.failover.observation import (
 )
 from pgstead.agent.failover.packet_filter import PacketFilter
 from pgstead.agent.failover.probes import DiskProbe, FollowerProbe, OwnProbe
+from pgstead.agent.failover.proof import Roster, needs_leader, roster_from
 from pgstead.agent.failover.steps import (
     Block,
     CastVote,
@@ -41,6 +43,7 @@ from pgstead.agent.failover.steps import (
     MakePromise,
     Wait,
 )
+from pgstead.agent.postgres.wal_positions import COPIED_AT
 
 _SETTLED_SECONDS, _CALM_SECONDS, _CLOSE_SECONDS = 4.0, 1.0, 0.02
 """Between two reads of etcd: while all is well, while there is nothing to do, and in the middle of
@@ -140,9 +143,11 @@ class FailoverWatch:
     `replicator` is the login with which the members replicate.
     """
 
-    def __init__(self, agent: Agent, stall: float, replicator: dict[str, str]) -> None:
+    def __init__(
+        self, agent: Agent, stall: float, replicator: dict[str, str], roster: Roster
+    ) -> None:
         self._agent, self._member, self._stall = agent, agent.member, stall
-        self._replicator = replicator
+        self._replicator, self._roster = replicator, roster
         self._etcd = agent.etcd(timeout=max(stall, 1.0))
         self._packets = _own_filter(agent)
         self._own, self._disk = OwnProbe(self._member, None, stall / 5), DiskProbe(self._member)
@@ -273,7 +278,14 @@ class FailoverWatch:
             blocks=promise is not None and self._packets.blocks(promise.address),
             overdue=now - self._promised > 3 * self._stall,
             trouble=self._filter_trouble,
+            leader_needed=bool(self._failure and view and self._is_leader_needed(view)),
         )
+
+    def _is_leader_needed(self, view: EtcdView) -> bool:
+        """A copy that is still catching up is no witness."""
+        copied_at = (read_text(f"{self._member.data}/{COPIED_AT}") or "0").split()[-1]
+        behind = [self._member.name] if self._own.server.position < int(copied_at) else []
+        return needs_leader(view, self._roster, behind)
 
     @property
     def _commit_limit(self) -> float:
@@ -358,6 +370,7 @@ class FailoverWatch:
         leads, heard = view.leader == seen.me, self._leader and self._leader.has_answered
         reasons = (
             (lacking, f"no agent runs on {lacking}"),
+            (seen.leader_needed, "it may have acknowledged commits that the standbys lack"),
             (seen.promise, f"{seen.me} still refuses the former leader"),
             (leads and not self._gate.followed, "no standby has answered yet"),
             (not leads and not seen.server.streamed, f"{seen.me} has not streamed yet"),
@@ -448,5 +461,6 @@ def restore_filter(agent: Agent, _settings: Mapping[str, Any]) -> None:
 
 @task("failover", before=restore_filter, after=restore_filter, filters=True)
 def run_failover(agent: Agent, settings: Mapping[str, Any]) -> None:
-    with closing(FailoverWatch(agent, settings["stall"], settings["replicator"])) as watch:
+    roster = roster_from(settings["roster"])
+    with closing(FailoverWatch(agent, settings["stall"], settings["replicator"], roster)) as watch:
         watch.run()

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from importlib import import_module
 
 from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
 from pgstead.agent.patroni.sockets import change_sockets
+from pgstead.agent.patroni.standby_names import name_only_members
+from pgstead.agent.patroni.subscribers import copy_failover_slots, stop_without_subscribers
+from pgstead.agent.patroni.wrapping import patroni_module
 
 if __name__ == "__main__":
     os.environ.pop("PYTHONPATH", None)  # PostgreSQL and the hooks would inherit it
     change_sockets()
-    if os.access("/dev/watchdog", os.W_OK):
+    for change in (name_only_members, copy_failover_slots, stop_without_subscribers):
         with suppress(ImportError, AttributeError):  # another program of the unit, or version
-            skip_writes_after_a_failure(import_module("patroni.dcs.etcd3").Etcd3)
+            change()
+    if os.access("/dev/watchdog", os.W_OK):
+        with suppress(ImportError, AttributeError):
+            skip_writes_after_a_failure(patroni_module("dcs.etcd3").Etcd3)

@@ -42,7 +42,7 @@ def before_promotion(
     """`program` are this one's file and its settings. Raises `PromotionRefused` and `OSError`."""
     guard = guard or PromotionGuard(member, roster)
     run_while_etcd_answers(member, guard.wait_for_proof)
-    patched = bool(guard.timeline) and require_a_standby(member)
+    patched = bool(guard.timeline) and require_a_standby(member, roster)
     try:
         _give_up_missing_slots(member)
     except Exception as error:  # noqa: BLE001 - no reason to prevent the promotion

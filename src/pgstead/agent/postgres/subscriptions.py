@@ -11,11 +11,10 @@ _MARK = "^pgstead_whole_[0-9]+_[0-9]+$"
 OUTAGE_MARK = "pgstead_import_closed_"
 """With a Unix time, the mark of an import that has closed the side that took writes."""
 
-# `failed` is the last timeline that did not end with a shutdown checkpoint, or of which that is no
+# `failovers` are the timelines that did not end with a shutdown checkpoint, or of which that is no
 # longer known. Such a record has 114 bytes, no transaction, and 0 as its kind (xlogrecord.h); a
-# page's header of 24 bytes may be in its midst. pgstead's own subscriptions are watched elsewhere.
-MARKS_QUERY = f"""
-WITH now AS (
+# page's header of 24 bytes may be in its midst.
+FAILOVERS = """now AS (
   SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int AS timeline
 ), ends AS (
   SELECT line[1]::int AS ended, line[2]::pg_lsn AS lsn,
@@ -23,15 +22,19 @@ WITH now AS (
   FROM now, regexp_matches(pg_read_file(
     'pg_wal/' || lpad(upper(to_hex(timeline)), 8, '0') || '.history', 0, 1000000, true),
     '^([0-9]+)\\s+([0-9A-F]+/[0-9A-F]+)', 'gn') line
-), failed AS (
-  SELECT coalesce(max(ended), 0) AS failed
+), failovers AS (
+  SELECT ended, lsn
   FROM ends, pg_walfile_name_offset(lsn), mod(file_offset, 8192) rest, pg_read_binary_file(
     'pg_wal/' || lpad(upper(to_hex(next)), 8, '0') || substr(file_name, 9),
     greatest(file_offset - 144, 0), 144, true) tail
   WHERE (encode(CASE WHEN rest BETWEEN 1 AND 143
     THEN overlay(tail PLACING '' FROM 145 - rest FOR 24)
-    ELSE substr(tail, 25) END, 'hex') ~ '^720{{14}}.{{16}}0000') IS NOT TRUE
-), marks AS (
+    ELSE substr(tail, 25) END, 'hex') ~ '^720{14}.{16}0000') IS NOT TRUE
+)"""
+
+# pgstead's own subscriptions are watched elsewhere.
+MARKS_QUERY = f"""
+WITH {FAILOVERS}, failed AS (SELECT coalesce(max(ended), 0) AS failed FROM failovers), marks AS (
   SELECT roname, split_part(roname, '_', 3)::oid AS oid, split_part(roname, '_', 4)::int AS whole
   FROM pg_replication_origin WHERE roname ~ '{_MARK}'
 )
@@ -44,10 +47,16 @@ NEEDS_MARKS = f"""
 SELECT WHERE NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_subscription
   UNION ALL SELECT FROM pg_replication_origin WHERE roname ~ '{_MARK}')"""
 
-SET_MARKS = f"""
+
+def setting_marks(wanted: str, kind: str) -> str:
+    """SQL after which the marks that match `kind` are those that the query `wanted` gives."""
+    return f"""
 SET LOCAL synchronous_commit = local; SET LOCAL statement_timeout = '5s';
 SELECT CASE WHEN mark IS NULL THEN pg_replication_origin_drop(roname)::text
   ELSE pg_replication_origin_create(mark)::text END
-FROM ({MARKS_QUERY}) wanted
-FULL JOIN (SELECT roname FROM pg_replication_origin WHERE roname ~ '{_MARK}') there ON roname = mark
+FROM ({wanted}) wanted
+FULL JOIN (SELECT roname FROM pg_replication_origin WHERE roname ~ '{kind}') there ON roname = mark
 WHERE mark IS NULL OR roname IS NULL"""
+
+
+SET_MARKS = setting_marks(MARKS_QUERY, _MARK)

@@ -107,7 +107,7 @@ SELECT json_build_object(
 SLOTS = """
 SELECT coalesce(json_agg(s), '[]') FROM (
   SELECT *, EXISTS (SELECT FROM pg_stat_replication WHERE pid = active_pid AND state = 'streaming')
-    AS is_read
+    AS is_read, current_setting('sync_replication_slots', true) = 'on' AS syncs
   FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS s"""
 
 MAKE_SLOT = """
@@ -164,8 +164,8 @@ WHERE relpersistence = 'p' AND relkind IN ('r', 'm', 't', 'i') AND relfilenode <
 
 RELATIONS = "SELECT oid::regclass::text FROM pg_class WHERE relpersistence <> 't' AND "
 
-CONFIRMED_WRITES = "synchronous_standby_names = '*' # only during an upgrade\n"
-"""Patroni sets this before it promotes, but only some time after it has started a primary."""
+CONFIRMED_WRITES = "synchronous_standby_names = 'pgstead_nobody' # only during an upgrade\n"
+"""Commits wait until Patroni names the standbys, also one without patroni/standby_names.py."""
 
 
 class Upgrade:
@@ -606,7 +606,10 @@ class Upgrade:
 
     def _pack(self) -> str:
         # Patroni would restart a standby to give it these slots; it must not get any others.
-        slots = {one["slot_name"] for one in self._slots() if not one.get("failover")}
+        copied = (
+            slot for slot in self._slots() if not (slot.get("failover") and slot.get("syncs"))
+        )
+        slots = {slot["slot_name"] for slot in copied}
 
         def wanted(name: str) -> bool:
             top, *below = name.split("/")
@@ -644,8 +647,8 @@ class Upgrade:
         files = (self.data / name for name in ("postgresql.base.conf", "postgresql.conf"))
         if file := next((one for one in files if one.exists()), None):
             line, before = CONFIRMED_WRITES.encode(), file.read_bytes()
-            if (line in before) != needed:
-                after = line + before if needed else before.replace(line, b"")
+            after = line * needed + re.sub(rb".* # only during an upgrade\n", b"", before)
+            if after != before:
                 write_durably(file, after, only_writer=True)
 
     def _has_new(self) -> bool:

@@ -1,9 +1,9 @@
 """Subscribers' replication slots: find them, keep them when the primary changes, drop them by name.
 
 Patroni drops a slot that is not in its `slots`, copies those that are to the standbys, and makes
-them again if they are dropped. It leaves PostgreSQL 17's failover slots alone, which the standbys
-copy by themselves (patroni/postgresql/slots.py of Patroni 4.1). A slot that is made again
-skips changes without an error: `agent/patroni/lost_slots.py` says how that is prevented.
+them again if they are dropped. PostgreSQL 17 can copy failover slots by itself, but then copies all
+of them; `agent/patroni/subscribers.py` says why Patroni does it otherwise. A slot that is made
+again skips changes without an error: `agent/patroni/lost_slots.py` says how that is prevented.
 """
 
 from __future__ import annotations
@@ -174,6 +174,11 @@ class Found:
     primary: Sequence[LogicalSlot]
     standbys: Mapping[str, Sequence[LogicalSlot]]
 
+    def is_synced(self, slot: LogicalSlot) -> bool:
+        """Whether PostgreSQL is the one to copy that slot, and not Patroni."""
+        named = lost_slots.listed(self.config) or lost_slots.noted(self.config)
+        return slot.failover and (_syncs(self.config) or not named)
+
     @property
     def wanted(self) -> list[LogicalSlot]:
         """Those that the standbys should have. A stack file may turn `SYNCING` off."""
@@ -183,7 +188,7 @@ class Found:
         return [
             slot
             for slot in self.primary
-            if slot.name not in going and not slot.lost and (may_sync or not slot.failover)
+            if slot.name not in going and not slot.lost and (may_sync or not self.is_synced(slot))
         ]
 
     @property
@@ -193,7 +198,7 @@ class Found:
         return [
             slot
             for slot in self.wanted
-            if not (_syncs(self.config) if slot.failover else slot.name in listed)
+            if not (_syncs(self.config) if self.is_synced(slot) else slot.name in listed)
         ]
 
     @property
@@ -202,11 +207,14 @@ class Found:
 
         It keeps WAL for them, and copies no slot of the same name from the new primary.
         """
+        synced = {slot.name for slot in self.primary if self.is_synced(slot)}
+        patronis = {*lost_slots.listed(self.config), *lost_slots.noted(self.config)}
         return [
             (machine, slot.name)
             for machine, slots in self.standbys.items()
             for slot in slots
-            if slot.failover and not slot.synced
+            if not slot.synced
+            if slot.name in synced or (slot.failover and slot.name not in patronis)
         ]
 
     @property
@@ -271,10 +279,10 @@ def _keep(found: Found) -> None:
     listed = {
         slot.name: {"type": "logical", "database": slot.database, "plugin": slot.plugin}
         for slot in found.unkept
-        if not slot.failover
+        if not found.is_synced(slot)
     }
     patch: dict[str, Any] = {"slots": listed} if listed else {}
-    if any(slot.failover for slot in found.unkept):
+    if any(map(found.is_synced, found.unkept)):
         patch = settings.with_parameters(patch, SYNCING)
     if found.replaced:
         patch[lost_slots.LOST] = dict.fromkeys(found.replaced)

@@ -27,7 +27,7 @@ def failover_task(site: Site) -> Task | None:
         return None
     role = next(role for role in own_roles(variables.postgres) if role.replication)
     replicator = {"user": role.name, "password": role.password}
-    settings = {"stall": float(agent.stall), "replicator": replicator}
+    settings = {"stall": float(agent.stall), "replicator": replicator, "roster": roster(site)}
     tools = Software(packages=(Package("nftables"), Package("iproute2")))
     return Task(
         "failover", "failover/watch.py", settings, tools, filters=True, precedes_patroni=True

@@ -63,6 +63,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.idle_clients_task,
     upkeep.lost_slots_task,
     upkeep.orphans_task,
+    upkeep.subscribers_task,
     upkeep.subscriptions_task,
     repair_task,
 )

@@ -59,6 +59,12 @@ def lost_slots_task(site: Site) -> Task | None:
     return Task(LOST_SLOTS, "patroni/dropped_slots.py")
 
 
+def subscribers_task(site: Site) -> Task | None:
+    if not site.context.is_current or lost_slots_task(site) is None:
+        return None
+    return Task("subscribers", "postgres/slot_readers_task.py")
+
+
 def subscriptions_task(site: Site) -> Task | None:
     """It is worth neither a replaced machine, nor an agent of its own on one computer."""
     if not isinstance(site.variables, PatroniServer) or site.context.unreachable:

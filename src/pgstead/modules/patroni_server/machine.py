@@ -11,6 +11,7 @@ from pgstead import agent
 from pgstead.agent.handover.hooks import PROMOTE_HOOK, STOP_HOOK
 from pgstead.agent.patroni.skipped_timelines import PLACEHOLDER
 from pgstead.agent.patroni.watchdog import WATCHDOG_DEVICE
+from pgstead.agent.postgres.standby_settings import HOLDS_SINCE
 from pgstead.connection import bracketed, host_port, split_host_port
 from pgstead.errors import MissingSoftware
 from pgstead.machine import (
@@ -106,6 +107,7 @@ FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
 
 REWIND, POSTGRES = f"{SCRIPTS}/rewind.sh", f"{SCRIPTS}/postgres"
+_RESTARTED = f"{SCRIPTS}/patroni-site/only-members-acknowledge-commits"
 STATE = "/var/lib/patroni"
 PORT = 5432
 OLDEST = (4, 0)
@@ -186,6 +188,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         warnings=(
             *cautions(variables, context),
             *major.cautions,
+            *_unheld_subscribers(variables, major.runs),
             *venv_cautions(venv, variables.patroni_version),
         ),
         guest=guest(
@@ -314,15 +317,19 @@ def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
 def _with_site(
     service: Service, variables: PatroniServer, context: Context
 ) -> tuple[Service, Software]:
-    """Give Patroni its `sitecustomize`, without a restart.
+    """Give Patroni its `sitecustomize`. With systemd that is a drop-in, for its next start.
 
-    With systemd that is a drop-in, for its next start. On one computer, only new members get it.
+    A member of pgstead 0.4.0 is restarted for it only if a subscriber or another site could
+    acknowledge its commits. The file `_RESTARTED` says that no such restart is due.
     """
     folder = f"{SCRIPTS}/patroni-site"
     module = f"{folder}/sitecustomize.py"
     files = {module: agent.source("patroni/customization.py")}
     recorded = context.recorded_values(f"machine.{variables.name}")
-    began_without = recorded and f"file:{module}" not in recorded
+    level = str(variables.postgres.given_parameters.get("wal_level")).lower()
+    has_receivers = variables.postgres.slots or level == "logical" or context.other_site
+    starts = not recorded or f"file:{_RESTARTED}" in recorded or has_receivers
+    began_without = not starts and f"file:{module}" not in recorded
     if not context.is_current or (context.facts.shares_kernel and began_without):
         return service, Software()
     if context.facts.shares_kernel:
@@ -330,10 +337,13 @@ def _with_site(
     else:
         drop_in = f'[Service]\nEnvironment="PYTHONPATH={path(folder)}"\n'
         files["/etc/systemd/system/patroni.service.d/pgstead-no-delay.conf"] = drop_in
-    return service, Software(
-        directories=(*folders(), Directory(folder, mode=0o755)),
-        files=tuple(File(*file, mode=0o644, on_change=OnChange.RELOAD) for file in files.items()),
-    )
+    made = [File(*file, mode=0o644, on_change=OnChange.RELOAD) for file in files.items()]
+    if starts and not context.unreachable:
+        text = "Patroni was started with a sitecustomize.py that sees to this.\n"
+        restart = OnChange.RESTART
+        made.append(File(_RESTARTED, text, mode=0o644, on_change=restart, service="patroni"))
+    directories = (*folders(), Directory(folder, mode=0o755))
+    return service, Software(directories=directories, files=tuple(made))
 
 
 def _relayed(context: Context, socket: str, otherwise: str = "") -> str:
@@ -647,6 +657,17 @@ def _weak_commits(variables: PatroniServer) -> Iterator[str]:
         yield (
             "synchronous_commit is remote_write: a commit does not wait for a standby's disk, so"
             " it may be lost if that standby loses power and the leader fails."
+        )
+
+
+def _unheld_subscribers(variables: PatroniServer, major: str | None) -> Iterator[str]:
+    names = [name for name, slot in variables.postgres.slots.items() if not slot.drop]
+    is_old = major and major.isdecimal() and int(major) * 10000 < HOLDS_SINCE
+    if names and (is_old or not variables.patroni.is_synchronous):
+        yield (
+            f"the subscriber of replication slot {', '.join(names)} may skip rows in a failover,"
+            " which `status` then reports. PostgreSQL 17 or newer with synchronous replication"
+            " prevents that."
         )
 
 

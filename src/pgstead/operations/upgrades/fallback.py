@@ -182,10 +182,11 @@ class _Return(Upgrade):
         if not self.note.serving:
             yield Step("have etcd forget the new version", partial(self._forget, way.follower))
             yield Step(f"start PostgreSQL {way.old}", self._start)
-            yield Step("wait until it takes writes", self._serve)
+            yield Step("note that it leads", partial(self._write, serving=True))
         yield Step(
             "have the others copy the data", partial(start_standbys, session, self.target, others)
         )
+        yield Step("wait until it takes writes", self._serve)  # commits wait for the first copy
         yield Step("wait until all are healthy", partial(await_serving, session, self.everyone))
         yield Step("check what was not replicated", self._name_outdated)
         yield Step("remove what only the upgrade needed", self.clean)

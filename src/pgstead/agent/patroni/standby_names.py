@@ -1,0 +1,93 @@
+"""Whom commits and subscribers wait for: members, and nobody else. For Patroni's process.
+
+While Patroni 4.1 has no synchronous standby, it sets `synchronous_standby_names` to `*`, so that
+a subscriber, another site or pg_basebackup acknowledges commits. After a bootstrap and after some
+starts and promotions, it sets nothing. Then postgresql.conf names all members instead. Patroni
+knows that list by the server's own name in it, and is told that it is `*`.
+
+From PostgreSQL 17 on, `synchronized_standby_slots` names the same standbys. So what a subscriber
+has read is as safe as an acknowledged commit, and a standby holds it up only until Patroni has
+dropped that one.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+
+from pgstead.agent.patroni.wrapping import patroni_module, wrapping
+from pgstead.agent.postgres.standby_settings import COMMITS, HOLDS_SINCE, SUBSCRIBERS, any_of
+
+
+class _Settings:
+    """Computes what is added to Patroni's parameters, and remembers what was `written`."""
+
+    def __init__(self) -> None:
+        self.written: dict[str, Any] = {}
+        self.streaming: Collection[str] = ()
+        self._roster: dict[str, Any] = {"addresses": (), "never_lead": ()}
+
+    def of(self, server: Any) -> dict[str, Any]:
+        cluster, given = patroni_module("global_config"), server.config.get("parameters")
+        parameters = server.config._server_parameters  # noqa: SLF001
+        names = _names_in(parameters.get(COMMITS))
+        is_strict = cluster.is_synchronous_mode and cluster.is_synchronous_mode_strict
+        # A Patroni that finds its server running loses what a role's setting hides from it.
+        settings = {name: given[name] for name in ("wal_sender_timeout",) if name in given}
+        if names & {"*", server.name} or (is_strict and not names):
+            with suppress(OSError, ValueError), open(f"{sys.argv[1]}/hooks.json", "rb") as file:
+                self._roster = json.load(file)["roster"]
+            names = {*self._roster["addresses"]} - {server.name}
+            settings[COMMITS] = any_of({*names, server.name})
+            names = names.intersection(self.streaming) or names
+        holds = server.major_version >= HOLDS_SINCE and SUBSCRIBERS not in given
+        if holds and str(parameters.get("wal_level")).lower() == "logical":
+            settings[SUBSCRIBERS] = ",".join(self._slots(server, names))
+        return settings
+
+    def _slots(self, server: Any, names: Collection[str]) -> list[str]:
+        """Before PostgreSQL 17.7, parallel queries fail if one of these slots does not exist."""
+        if server.name in self._roster["never_lead"]:
+            return []
+        slots = sorted(map(patroni_module("dcs").slot_name_from_member_name, names))
+        folder = f"{server.data_dir}/pg_replslot"
+        return [slot for slot in slots if os.path.isdir(f"{folder}/{slot}")] or slots
+
+
+def _names_in(setting: str | None) -> set[str]:
+    try:
+        return {*patroni_module("postgresql.sync").parse_sync_standby_names(setting or "").members}
+    except ValueError:  # after a bootstrap, Patroni writes `ANY None (*)`
+        return {"*"}
+
+
+def name_only_members() -> None:
+    settings, postgresql = _Settings(), patroni_module("postgresql")
+
+    @wrapping(postgresql.Postgresql)
+    def synchronous_standby_names(read: Any, server: Any) -> str:
+        setting: str = read(server)
+        return "*" if server.name in _names_in(setting) else setting
+
+    @wrapping(postgresql.ConfigHandler)
+    def write_postgresql_conf(write: Any, config: Any, configuration: Any = None) -> None:
+        parameters = (configuration or config._server_parameters).copy()  # noqa: SLF001
+        added = settings.of(config._postgresql)  # noqa: SLF001
+        parameters.update(added)
+        write(config, parameters)
+        settings.written = added
+
+    @wrapping(postgresql.SlotsHandler)
+    def sync_replication_slots(sync: Any, slots: Any, *arguments: Any) -> Any:
+        """Patroni ends each round with this, and knows no reason to write the file."""
+        to_copy, server = sync(slots, *arguments), slots._postgresql  # noqa: SLF001
+        with suppress(Exception):  # the server is down or its disk is full: the next round tries
+            settings.streaming = [row["application_name"] for row in server.pg_stat_replication()]
+            if settings.of(server) != settings.written:
+                server.config.write_postgresql_conf()
+                server.reload()
+        return to_copy

@@ -1,0 +1,86 @@
+"""How Patroni treats subscribers and their slots. For Patroni's process.
+
+PostgreSQL holds a subscriber behind the standbys only if its slot has the flag `failover`, and
+Patroni leaves such a slot to PostgreSQL's own copying. That gives a former leader no copy until the
+subscriber has caught up. So Patroni creates its listed slots with the flag, and still copies them,
+unless `sync_replication_slots` is on.
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from pgstead.agent.patroni.lost_slots import LOST
+from pgstead.agent.patroni.wrapping import patroni_module, wrapping
+from pgstead.agent.postgres.standby_settings import HOLDS_SINCE
+
+_SUBSCRIBER_SECONDS = 1.0
+"""A shutdown waits until every subscriber has confirmed all. A slower one reads on afterwards."""
+
+_SUBSCRIBERS_TITLE = ": walsender ((?!replicator )|.* START_REPLICATION)"
+"""That of a standby's sender has the role `replicator`, and ends with a position."""
+
+_CREATE = "pg_create_logical_replication_slot(%s, %s"
+
+
+def _with_listed_slots(sql: str) -> str:
+    """One of Patroni's statements. It also sees the lost slots, so that it drops their copies."""
+    cluster = patroni_module("global_config")
+    names = (name for key in ("slots", LOST) for name in cluster.get(key) or ())
+    listed = ",".join(filter(re.compile(r"\w+").fullmatch, names))
+    return sql.replace(_CREATE, f"{_CREATE}, failover => true").replace(
+        "NOT failover",
+        f"(NOT failover OR NOT synced AND slot_name = ANY('{{{listed}}}')"
+        " AND pg_catalog.current_setting('sync_replication_slots') = 'off')",
+    )
+
+
+class _Cursor:
+    def __init__(self, cursor: Any) -> None:
+        self._cursor = cursor
+
+    def execute(self, sql: str, *arguments: Any) -> None:
+        self._cursor.execute(_with_listed_slots(sql), *arguments)
+
+    def __iter__(self) -> Any:
+        return iter(self._cursor)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._cursor, name)
+
+
+def copy_failover_slots() -> None:
+    postgresql = patroni_module("postgresql")
+
+    @wrapping(postgresql.Postgresql)
+    def _query(query: Any, server: Any, sql: str, *arguments: Any) -> Any:
+        return query(server, _with_listed_slots(sql), *arguments)
+
+    @wrapping(patroni_module("postgresql.slots"))
+    @contextmanager
+    def get_connection_cursor(connect: Any, **options: Any) -> Iterator[Any]:
+        with connect(**options) as cursor:
+            yield _Cursor(cursor) if cursor.connection.server_version >= HOLDS_SINCE else cursor
+
+
+def _end_subscribers(postmaster: Any) -> None:
+    """By their titles, since a server that stops takes no session."""
+    with suppress(Exception):  # psutil's errors: the process has ended
+        for child in postmaster.children():
+            with suppress(Exception):
+                if re.search(_SUBSCRIBERS_TITLE, " ".join(child.cmdline())):
+                    child.terminate()
+
+
+def stop_without_subscribers() -> None:
+    @wrapping(patroni_module("postgresql").PostmasterProcess)
+    def signal_stop(stop: Any, postmaster: Any, *arguments: Any) -> Any:
+        with suppress(RuntimeError):  # no thread can start
+            timer = threading.Timer(_SUBSCRIBER_SECONDS, _end_subscribers, [postmaster])
+            timer.daemon = True
+            timer.start()
+        return stop(postmaster, *arguments)
