@@ -3,6 +3,7 @@
 import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
@@ -10,6 +11,7 @@ import pytest
 
 from pgstead.clients.etcd import encoded
 from support.backups import backed_up, refusal
+from support.closed import trying
 from support.members import members
 from support.memory import beside_file
 from support.s3 import WEED, s3
@@ -32,8 +34,10 @@ def test_a_bucket_brings_back_a_stack_that_was_lost(memory_folder: Path) -> None
         stack.up()
         backed_up(stack)
         with psycopg.connect(stack.dsn(), autocommit=True) as session:
+            before = datetime.now(UTC)
             session.execute("CREATE TABLE kept AS SELECT 42 AS id")
             stack.run("restore-point", str(stack.file), "here")
+            after = datetime.now(UTC)
             session.execute("DROP TABLE kept")
         stack.run("backup", str(stack.file))
         bucket.process.send_signal(signal.SIGSTOP)
@@ -47,12 +51,16 @@ def test_a_bucket_brings_back_a_stack_that_was_lost(memory_folder: Path) -> None
             assert bucket.settings["secret"] not in place.read_text(errors="replace")
         passphrase = stack.folder / "passphrase"
         passphrase.write_text(stack.run("state", "passphrase", str(stack.file)).stdout)
+        superuser = stack.dsn("--admin", "--with-password")
         stack.destroy()
         shutil.rmtree(stack.folder / ".pgstead")
 
         words = ("--from", "s3://backups", "--to-point", "here", "--yes")
         secret = ("--passphrase-file", str(passphrase))
-        stack.run("restore", str(stack.file), *words, *secret)
+        with trying("SELECT pg_walfile_name(pg_current_wal_lsn()) > '00000002'", superuser) as seen:
+            done = stack.json("restore", str(stack.file), *words, *secret)
+        assert seen - {True} == {"refused"}, "the empty server, on timeline 1, admitted a client"
+        assert before < datetime.fromisoformat(done["reached"]) < after
         with psycopg.connect(stack.dsn()) as session:
             assert session.execute("SELECT id FROM kept").fetchone() == (42,)
 

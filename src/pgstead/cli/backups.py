@@ -442,6 +442,8 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
         out().print(f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s{but}")
         if one.kept:
             out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
+        if one.reached:
+            out().print(f"It has every commit up to {one.reached.astimezone():%F %T %Z}.")
 
 
 def restore_point(

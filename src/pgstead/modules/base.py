@@ -181,6 +181,7 @@ class Context:
     `other_site` is that of the stack's cluster; with `starts_following`, a new one copies it.
     `recorded_values` are those that the state has of a resource; none for a new one.
     `edition` is that of this machine's files.
+    `closed` are the clusters and servers that wait for their data (`modules.closed_servers`).
     """
 
     facts: Facts
@@ -209,6 +210,7 @@ class Context:
     starts_following: bool = False
     recorded_values: Callable[[str], Mapping[str, object]] = lambda _address: {}
     edition: Edition = Edition.CURRENT
+    closed: frozenset[str] = frozenset()
 
     @property
     def is_current(self) -> bool:

@@ -36,6 +36,11 @@ from pgstead.modules.checks import (
     refuse_old_patroni,
     unnamed_balancers,
 )
+from pgstead.modules.closed_servers import (
+    with_temporary_passwords,
+    without_heartbeat,
+    without_slots,
+)
 from pgstead.modules.etcd_server.backup import snapshot_software
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.on_call import on_call_software
@@ -76,6 +81,7 @@ class Blueprint:
     `outputs` are by module and output, `warnings` whole sentences, `timings` those of each Patroni
     cluster, `servers` the settings of each PostgreSQL server, and `secrets` those in the modules'
     variables. `tunings` say which settings are sized to the machines. `variables` are by module.
+    `withheld` are the passwords that the superusers of closed servers get with their data.
     """
 
     machines: tuple[Machine, ...]
@@ -86,6 +92,7 @@ class Blueprint:
     secrets: frozenset[str] = field(default=frozenset(), repr=False)
     tunings: tuple[Tuned, ...] = ()
     variables: Mapping[str, Issuing] = field(default_factory=dict, repr=False, compare=False)
+    withheld: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
 def build(stack: Stack, context: Context, former: Mapping[str, Edition] | None = None) -> Blueprint:
@@ -121,6 +128,7 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
     _reserve(stack, modules, resolver, context)
     given = with_inherited(stack, _parsed(stack, modules, resolver), context)
     parsed, tunings = with_tuning(stack, with_fitted_timings(given, context), context)
+    parsed, withheld = with_temporary_passwords(parsed, context)
     context = replace(
         _with_members(context, parsed.values()),
         other_site=pairing_of(context.materials).other if stack.cluster else None,
@@ -133,7 +141,7 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
         own = replace(context, edition=former.get(resolver.name(module), Edition.CURRENT))
         made.append(_built(stack, module, resolver, parsed, own))
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
-    built = _with_agents(stack, built, context, former)
+    built = _with_agents(without_heartbeat(stack, context.closed), built, context, former)
     machines = [one.machine for one in built]
     built = [one.with_software(on_call_software(stack, one, machines, context)) for one in built]
     check_nics(stack, built)
@@ -150,7 +158,7 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
         if former.get(resolver.name(module), Edition.CURRENT) is not Edition.CURRENT
     )
     return Blueprint(
-        machines=tuple(map(_finished, built)),
+        machines=tuple(without_slots(_finished(one), context.closed) for one in built),
         outputs={module.key: resolver.outputs(module) for module in modules},
         warnings=_warnings(
             stack, built, (*of_timings, *of_editions, *shared_with_roles(built, context))
@@ -161,9 +169,10 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
             text
             for one in (*parsed.values(), stack.backup, stack.alerts)
             for text in secrets_of(one)
-        ),
+        ).union(withheld.values()),
         tunings=tunings,
         variables=parsed,
+        withheld=withheld,
     )
 
 

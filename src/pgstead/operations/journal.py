@@ -228,6 +228,13 @@ class Journal:
         return self._work("filling")
 
     @property
+    def closed(self) -> frozenset[str]:
+        """The clusters and servers that admit no application, since they wait for their data."""
+        with suppress(Unreadable):  # no command changes the stack then
+            return frozenset(plan.target for plan in self.filling.load() or ())
+        return frozenset()
+
+    @property
     def restoring_etcd(self) -> Work[etcd_restore.Restoring]:
         """The goal of a restore of etcd, until it is done."""
         return self._work("etcd-restore")

@@ -123,6 +123,8 @@ def apply_plan(session: Session, made: Plan, asking: Asking) -> None:
 def _about_backups(session: Session, made: Plan, asking: Asking) -> tuple[str, ...]:
     """Store the state in the repository, and try that; gives what the user should know."""
     told = (*inventory.beside_new_clusters(session), *store(session))
+    for name in sorted(session.journal.closed):
+        told += (f"{name} is closed to applications until `pgstead restore` brings its data",)
     try:
         return (*repository_change.confirm(session, made), *told)
     except NotReady:

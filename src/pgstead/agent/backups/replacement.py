@@ -86,6 +86,9 @@ JOIN pg_class ON pg_class.oid = to_regclass(name) JOIN pg_roles ON pg_roles.oid 
 WHERE relkind = 'r' AND rolsuper \\gexec
 """
 
+_LAST_COMMIT = re.compile(r"ast completed transaction was at log time ([-\d]+ [\d:.]+[-+][\d:]+)")
+"""Logged at each restartpoint and at the end of recovery. A paused recovery answers no query."""
+
 _REACHES_OUT = re.compile(
     r"\s*(\S*_(command|library|conninfo|slot_name|file|dir|directory|directories|filename)"
     r"|listen_addresses|port)\s*=",
@@ -121,6 +124,7 @@ class RestoreJournal:
 
     `former` and `homes` say where the server's links led before, and will lead. `overwritten` tells
     that the former files are gone. `checkpoint` is that of the former data when replay had ended.
+    `last_commit` is the time of the last transaction that was replayed; empty if there was none.
     """
 
     file: str
@@ -136,6 +140,7 @@ class RestoreJournal:
     limits: dict[str, str] = field(default_factory=dict)
     settings: dict[str, str] = field(default_factory=dict)
     remarks: list[str] = field(default_factory=list)
+    last_commit: str | None = None
 
     def reach(self, phase: int) -> None:
         self.phase = phase
@@ -235,6 +240,7 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
             "homes": remember_disks(server),
             "created": copy.created,
             "remarks": journal.remarks,
+            "last_commit": journal.last_commit,
         }
 
 
@@ -391,8 +397,11 @@ def _recover(
         _skip_unseen_timelines(server, copy, request.timeline)
     # Without a command, its WAL waits to be archived until it has taken the server's place.
     settings = {**settings_for(server, copy), **journal.limits, "archive_mode": "on"}
+    settings["log_checkpoints"] = "on"
     with HandStarted(server, copy, settings) as postgres:
         Replay(postgres, request.wal).run(request.timeline, request.target, promote=promote)
+        times = _LAST_COMMIT.findall("\n".join(postgres.log()))
+        journal.last_commit = times[-1] if times else journal.last_commit or ""
         if not promote:
             journal.reach(_PAUSED)
             return

@@ -29,6 +29,7 @@ def hba_lines(
     pooled: bool = False,
     logical: bool = False,
     creators: Sequence[str] = (),
+    closed: bool = False,
 ) -> list[str]:
     """Lines that allow logins from those networks, with TLS and a password, and no others.
 
@@ -38,12 +39,15 @@ def hba_lines(
     them, so they come first. `members` are the addresses of the cluster's members, which may always
     log in. Clients of `balancers` have their addresses: the rules hold for them, from wherever they
     come. With `logical` slots, standbys also log in to the database postgres, to copy them.
-    Rules also lead `creators` of databases to where test runners connect.
+    Rules also lead `creators` of databases to where test runners connect. A `closed` server has
+    only the lines that Patroni, the standbys and pgstead need.
     """
+    if closed:
+        own, rules = (), ()
     if networks is None:
         networks = LOOPBACK if facts.shares_kernel else ANYWHERE
     lacking = list(lacking_networks(facts, networks, members))
-    chosen = bool(own or rules)
+    chosen = bool(own or rules or closed)
     vital = [*networks, *lacking] if chosen else lacking
     needed = [superuser, *filter(None, [rewind]), *([POOLER] if pooled else [])]
     first = [line for net in vital for line in _vital(net, replication, needed)]

@@ -536,6 +536,7 @@ def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
         pooled=postgres.pooler_password is not None,
         logical=is_logical(postgres),
         creators=database_creators(postgres.roles),
+        closed=patroni.scope in context.closed,
     )
 
 

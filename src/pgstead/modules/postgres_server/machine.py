@@ -47,7 +47,7 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
     """
     address = context.materials.address(variables.name, variables.wanted_ip)
     pair = _server_pair(variables, context, address)
-    password = _password(variables, context)
+    password = superuser_password(variables, context)
     contained = _is_contained(variables, context)
     data, major = data_of(variables), major_of(variables, context)
     locale = chosen_locale(context, variables.locale, data, major.runs, LOCALE)
@@ -94,7 +94,7 @@ def major_of(variables: PostgresServer, context: Context) -> Major:
     return installed_major(context, variables.version, data_of(variables))
 
 
-def _password(variables: PostgresServer, context: Context) -> str:
+def superuser_password(variables: PostgresServer, context: Context) -> str:
     given = reveal(variables.postgres_password)
     return given or context.materials.password(f"{context.module}/postgres")
 
@@ -136,6 +136,7 @@ def _shared_files(
         balancers=[address] if pooled else [],
         pooled=pooled,
         creators=database_creators(variables.roles),
+        closed=variables.name in context.closed,
     )
     return (
         file(HBA, OnChange.RELOAD, lines=lines),
@@ -172,7 +173,7 @@ def _membership(
 ) -> StandaloneServer:
     user, database = variables.postgres_user, variables.postgres_database
     databases = () if database == "postgres" else (Database(database, user),)
-    superuser = Role(user, _password(variables, context), superuser=True)
+    superuser = Role(user, superuser_password(variables, context), superuser=True)
     pooler, word = variables.pooler, _pooler_password(variables, context)
     roles = (superuser, Role(POOLER, word)) if pooler else (superuser,)
     return StandaloneServer(

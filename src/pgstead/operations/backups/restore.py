@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,7 @@ from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups import places
+from pgstead.operations.backups.restore_opening import push_open_files, record_open
 from pgstead.operations.backups.restore_outcome import converge_content, give_up_slots, outcome
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
 from pgstead.operations.backups.restore_source import (
@@ -76,7 +78,8 @@ class Restored:
     """What was restored, where its former data is, and how many seconds it took.
 
     What did not come back: `lost_slots`, the rows of `unlogged` tables, and `invalid` databases.
-    `notes` are sentences for the user.
+    `notes` are sentences for the user. `reached` is the time of the last commit that was replayed,
+    or the end of the backup if none followed; None if an interrupted run has not kept it.
     """
 
     target: str
@@ -87,6 +90,7 @@ class Restored:
     unlogged: tuple[str, ...] = ()
     invalid: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    reached: datetime | None = None
 
 
 @dataclass
@@ -104,6 +108,7 @@ class _Run:
     kept: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     reads: Mapping[str, str] = field(default_factory=dict)
+    reached: datetime | None = None
 
     @property
     def others(self) -> list[str]:
@@ -181,8 +186,10 @@ def carry_out(
             hint="run the same command again to restore it",
         ) from None
     kept = f"{planned.machine}: {', '.join(run.kept)}" if run.kept else None
-    lacks = asdict(outcome(session, target, planned, run.notes))
-    return Restored(target.name, planned.goal, kept, time.monotonic() - began, **lacks)
+    lacks = asdict(outcome(session, run.target, planned, run.notes))
+    return Restored(
+        target.name, planned.goal, kept, time.monotonic() - began, **lacks, reached=run.reached
+    )
 
 
 def unfinished(session: Session) -> Restoring | None:
@@ -197,9 +204,9 @@ def record_plan(session: Session, planned: Restoring) -> None:
 
 def _steps(run: _Run) -> Iterator[Step]:
     session, target, planned = run.session, run.target, run.planned
-    first = planned.machine
+    first, is_new = planned.machine, session.journal.filling.exists()
     if not planned.recovered:
-        if not session.journal.filling.exists():
+        if not is_new:
             title = "archive what was written until now"
             yield Step(title, partial(flush, session, target, planned))
         yield Step("note what is about to be done", partial(record_plan, session, planned))
@@ -209,11 +216,18 @@ def _steps(run: _Run) -> Iterator[Step]:
         done = replace(planned, recovered=True)
         yield Step("note that the data is there", partial(record_plan, session, done))
     yield Step("prepare the members for the restored data", partial(_confirm_data, run))
+    if is_new:
+        yield Step("note that applications may log in", partial(record_open, session, target.name))
+        target = run.target = only_target(session, target.name)
     if target.scope is not None:
         yield Step(
             "have etcd forget who led", partial(_reset_patroni_keys, session, target, planned)
         )
+    if is_new:
+        yield Step(f"open {first} to applications", partial(push_open_files, session, [first]))
     yield Step(f"start {first}", partial(start_leader, session, target, first))
+    if is_new and (rest := [each.name for each in session.machines if each.name != first]):
+        yield Step("update the other machines", partial(push_open_files, session, rest))
     if run.others:
         yield Step("have the others follow", partial(start_standbys, session, target, run.others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
@@ -376,6 +390,10 @@ def _confirm_data(run: _Run) -> None:
     answer = calls.ask(run.session, run.planned.machine, "confirm", keep=_kept_suffix(run.planned))
     run.kept += answer["kept"]
     run.notes += answer["remarks"]
+    if last_commit := answer["last_commit"]:
+        run.reached = datetime.fromisoformat(last_commit)
+    elif last_commit is not None:
+        run.reached = datetime.fromtimestamp(run.planned.backup_end, UTC)
     folders = {"homes": answer["homes"], "created": answer["created"]}
     if answer["created"] or answer["homes"].keys() - {"pg_wal"}:
         for machine in run.others:
@@ -427,6 +445,8 @@ def push_passwords(
     (`dropping`).
     """
     roles = postgres_of(session, target).access.roles
+    if withheld := session.blueprint.withheld.get(target.name):
+        roles = (replace(roles[0], password=withheld), *roles[1:])
     text = "".join(_password_statement(role) for role in roles if role.login and not role.drop)
     text += "".join(_MAKE_VALID.format(row=quote_literal(row)) for row in dropping)
     text = f"SET default_transaction_read_only = off; {SILENCE_SESSION}\n{text}"
@@ -479,6 +499,8 @@ def _undo_on_failure(run: _Run) -> Iterator[None]:
                 state = "it was started with its former data, and has no leader yet"
             for machine in run.others:
                 start_servers(session, machine, target.service)
+        if target.name in session.journal.closed:
+            state = "it stays closed to applications"
         session.journal.restoring.clear()
         raise NotReady(
             f"{target.name} was not restored; {state}: {error.message}",
@@ -500,7 +522,8 @@ def _reset_patroni_keys(session: Session, target: Servers, planned: Restoring) -
     assert scope is not None  # noqa: S101 - the caller has checked
     client = _etcd(session, scope)
     forget_leader(client, scope.prefix, scope.members[planned.machine].name)
-    give_up_slots(client, scope.prefix, planned)
+    declared = scope.first.settings.get("slots") if session.journal.filling.exists() else None
+    give_up_slots(client, scope.prefix, planned, declared)
     if planned.system is not None:  # the identifier of the restored data
         client.put(f"{scope.prefix}initialize", planned.system)
 

@@ -1,8 +1,8 @@
 """Restore into new machines: a copy beside the original, or everything after a total loss.
 
 An ordinary `up` creates the machines with an empty PostgreSQL, and an ordinary restore then reads
-another cluster's backups. The pending restores are recorded in the state, so that the next run
-finishes one that was killed.
+another cluster's backups. Each pending restore is recorded in the state until its data is in place.
+That keeps its servers closed to applications, and lets the next run finish one that was killed.
 """
 
 from __future__ import annotations
@@ -84,6 +84,8 @@ def copy(
             for planned in plans:
                 flush(session, only_target(session, planned.target), planned)
             text = renamed(session.stack, name)
+            if session.stack.cluster:  # it is called as its stack is
+                plans = tuple(replace(planned, target=name) for planned in plans)
         write_file(new, f"# A copy of {file.name}, made by `pgstead restore`.\n{text}")
         with open_session(new, command=RESTORE) as session:
             if session.state.recorded():  # a colleague's, whose state has come from its machines
@@ -419,9 +421,10 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
                 break
             if planned is None:
                 planned = _complete_plan(session, plans[0])
+                plans = (replace(plans[0], target=planned.target), *plans[1:])
+                session.journal.filling.write(plans)
                 record_plan(session, planned)  # from here on, an ordinary restore finishes it
-                session.journal.filling.write(plans[1:])
-            else:
+            elif planned.target not in session.journal.closed:  # pgstead 0.4 had removed it by now
                 plans = (replace(planned, backup=planned.backup if planned.origin else ""), *plans)
             try:
                 done.append(carry_out(session, planned, say=talk.say, tell=talk.tell, began=began))

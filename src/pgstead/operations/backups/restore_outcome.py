@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
@@ -78,20 +78,28 @@ def _unlogged_tables(
             yield from (table for (table,) in rows)
 
 
-def give_up_slots(client: EtcdClient, prefix: str, planned: Restoring) -> None:
+def give_up_slots(
+    client: EtcdClient,
+    prefix: str,
+    planned: Restoring,
+    declared: Mapping[str, object] | None = None,
+) -> None:
     """Keep Patroni from recreating the subscribers' slots, at a later position, when it starts.
 
-    A copy beside the original has no subscribers, and gets new slots.
+    A copy beside the original has no subscribers, and gets new slots. `declared` are the slots of a
+    cluster that was closed, and so does not list them yet.
     """
     key = f"{prefix}config"
     for entry in client.range(key):
         if entry.key == key:
-            config = json.loads(entry.value)
+            config = stored = json.loads(entry.value)
+            if declared:
+                config = {**config, "slots": declared}
             if planned.origin is None:
                 changed = lost_slots.given_up(config, planned.slots, lost_slots.BY_RESTORE)
             else:
                 changed = lost_slots.unguarded(config, lost_slots.listed(config))
-            if changed != config:
+            if changed != stored:
                 client.put(key, json.dumps(changed))
 
 

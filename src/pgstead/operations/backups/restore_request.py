@@ -92,6 +92,8 @@ class RestoreRequest:
             return restore_elsewhere.finish(self.file, talk)
         wanted = goal if self.has_target else None
         done = restore(self.file, wanted, accept=accept, say=talk.say, tell=talk.tell)
+        if done and restore_elsewhere.is_filling(self.file):
+            return (done, *restore_elsewhere.finish(self.file, talk))
         return (done,) if done else ()
 
 

@@ -156,6 +156,8 @@ def for_first_write(session: Session) -> Connection | None:
 
     Where the stack file says who may connect, only the superuser's direct way is always open.
     """
+    if session.blueprint.withheld:
+        return None
     usual = _if_any(session).get(Target.PRIMARY)
     if usual is None or not any(_restricts(m.variables) for m in session.stack.modules.values()):
         return usual
@@ -265,8 +267,12 @@ def _unknown(what: str, name: str, known: Iterable[str]) -> SpecError:
 def _applied(session: Session, address: str, role: Role) -> str:
     """The password that the server knows, since the one in the stack file may be newer.
 
-    After an interrupted change that is unknown, and the stack file's is used.
+    After an interrupted change that is unknown, and the stack file's is used. A closed server's
+    temporary password is never given out.
     """
+    withheld = session.blueprint.withheld.get(address.partition(".")[2])
+    if withheld and role == _postgres(session.machines)[1].superuser:
+        return withheld
     key = password_key(role.name)
     recorded = session.state.recorded().get(address)
     applied = recorded.values.get(key) if recorded else None

@@ -192,6 +192,7 @@ class Session:
             ),
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
+            closed=self.journal.closed,
         )
         made = build(self.stack, context, self._editions)
         redaction.remember(self.materials.secrets() | made.secrets)
@@ -244,10 +245,12 @@ class Session:
             found += service.machines(platform, planned, *place)
         if self.stack.alerts is not None:
             from pgstead.alerts import service as alerts  # noqa: PLC0415 - only for some stacks
+            from pgstead.modules.closed_servers import without_heartbeat  # noqa: PLC0415
 
             about = alerts.watched(self.stack, self.file, planned)
             location = service.StackLocation.of(platform, *place)
-            found.append(alerts.machine(self.stack, about, location, str(platform.python)))
+            stack = without_heartbeat(self.stack, self.blueprint.withheld)
+            found.append(alerts.machine(stack, about, location, str(platform.python)))
         return tuple(found)
 
     def machine(self, name: str) -> Machine:

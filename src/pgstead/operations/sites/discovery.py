@@ -125,6 +125,8 @@ def describe(session: Session) -> OtherSite:
     machines = [session.machine(name) for name in scope.members]
     parameters = settings.parameters(scope.first.settings)
     values = {PASSWORD + one.name: one.password for one in scope.access.roles if one.password}
+    if withheld := session.blueprint.withheld.get(scope.name):
+        values[PASSWORD + scope.access.superuser.name] = withheld
     for name, default in settings.PRIMARY_FIRST.items():
         values[LIMIT + name] = str(parameters.get(name, default))
     assert session.stack.cluster is not None  # noqa: S101 - it has the scope

@@ -352,6 +352,8 @@ def _state_problems(session: Session) -> Iterable[Finding]:
             yield Finding(refused.message, "unfinished", refused.hint or "")
     if session.journal.filling.exists() and session.is_idle:
         words = f"{session.stack.name} does not have all of its data from the backups yet"
+        if closed := session.journal.closed:
+            words += f", so applications cannot log in to {', '.join(sorted(closed))}"
         yield Finding(words, "unfinished", f"`pgstead restore {session.file}` brings it")
 
 

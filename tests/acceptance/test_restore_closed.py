@@ -1,0 +1,83 @@
+"""New machines admit no application until a restore has brought their data."""
+
+import shutil
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from pgstead.waiting import wait
+from support.backups import backed_up, execute
+from support.closed import trying
+from support.memory import beside_file, stack_in_memory
+from support.stack import SMALL, Stack
+from support.webhook import webhook
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
+]
+
+CONTENT = {"slots": {"cdc": {"database": "postgres"}}, "roles": {"ada": {}}}
+SERVER = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
+LAYOUTS = {
+    "cluster": {
+        "cluster": {
+            **SMALL,
+            "postgres": {**SMALL["postgres"], **CONTENT},
+            "load_balancer": {"members": 1, "pooler": {}},
+        }
+    },
+    "standalone": {
+        "certificate_authorities": {"own": {}},
+        "modules": {"db": {**SERVER, "postgres_user": "shop", **CONTENT, "pooler": {}}},
+    },
+}
+HAS_DATA = "SELECT to_regrole('witness') IS NOT NULL"
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_it_stays_closed_through_a_failure_an_up_a_restart_and_a_kill(layout: str) -> None:
+    with stack_in_memory("t-closed") as stack, webhook() as hook:
+        given: dict[str, Any] = {**LAYOUTS[layout], "alerts": {"heartbeat": hook.url}}
+        stack.write(**given, platform=beside_file(stack), backup={"verify": False})
+        stack.up()
+        backed_up(stack)
+        login = ("--role", "ada")
+        ways = (("--admin",), ("--admin", "--direct"), login, (*login, "--pooled"))
+        uris = [stack.dsn(*way, "--with-password") for way in ways]
+        (before,) = execute(uris[0], "SELECT now()")
+        execute(uris[0], "CREATE ROLE witness")
+        stack.run("destroy", "--yes", "--delete-data")
+        hook.called.clear()
+
+        with trying(HAS_DATA, *uris) as seen:
+            stack.run("restore", "--to-point", "nowhere", "--yes", code=1)
+            assert "closed to applications" in str(stack.up()["left_to_do"])
+            stack.run("stop", "--yes")
+            stack.run("start")
+            assert "applications cannot log in" in str(stack.status()["problems"])
+            assert stack.dsn("--admin", "--with-password") == uris[0]
+            assert not list(stack.root.glob("machines/**/pg_replslot/cdc"))
+            kill_at(stack, "recover to", "--latest", "--yes")
+            assert seen == {"refused"}
+            assert not hook.called
+            kill_at(stack, "open ", "--latest", "--yes")
+            done = stack.json("restore")
+        assert False not in seen
+        assert datetime.fromisoformat(done["reached"]) > before
+        assert done["lost_slots"] == ["cdc"]
+        assert [execute(uri, HAS_DATA) for uri in uris] == [[True]] * len(uris)
+        assert stack.plan() == {}
+        wait(lambda: hook.called, deadline=90, what="a heartbeat")
+
+
+def kill_at(stack: Stack, step: str, *words: str) -> None:
+    process = stack.start("restore", *words)
+    assert process.stderr is not None
+    has_begun = any(line.startswith(step) for line in process.stderr)
+    process.kill()
+    process.communicate()
+    assert has_begun
