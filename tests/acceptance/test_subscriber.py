@@ -101,11 +101,14 @@ def lose_a_leader_that_only_the_subscriber_hears(cluster: Publisher) -> str:
     client.close()
     for receiver in receivers:
         receiver.resume()
-    # Without a synchronous standby Patroni elects nobody. On hosts, the agents do this.
-    eventually(lambda: "no leader" in str(cluster.stack.status()["problems"]), 90)
-    cluster.stack.run("failover", str(cluster.stack.file), "--yes")
+
+    def is_replaced() -> bool:
+        """Without a synchronous standby Patroni may elect nobody. On hosts, the agents do this."""
+        cluster.stack.run("failover", str(cluster.stack.file), "--yes", code=None)
+        return any(servers.api(name).leads() for name in standbys)
+
+    eventually(is_replaced, 120)
     cluster.ledger.goes_on()
-    assert any(servers.api(name).leads() for name in standbys)
     return leader
 
 
@@ -118,10 +121,7 @@ def a_dead_standby_does_not_stall_it(cluster: Publisher) -> None:
 
 def a_silent_subscriber_keeps_its_session_but_delays_no_stop(cluster: Publisher) -> None:
     servers, leader = cluster.servers, cluster.await_copies()
-    ((pid,),) = cluster.subscriber.server.sql("SELECT pid FROM pg_stat_subscription")
-    worker = psutil.Process(pid)
-    worker.suspend()
-    try:
+    with cluster.subscriber.frozen():
         silent = "SELECT count(*) FROM pg_stat_replication WHERE reply_time < now() - interval '7s'"
         eventually(lambda: servers.one(leader, silent) == 1, 30)
         sender = psutil.Process(servers.one(leader, f"SELECT active_pid {OF_SLOT}"))
@@ -131,8 +131,6 @@ def a_silent_subscriber_keeps_its_session_but_delays_no_stop(cluster: Publisher)
             line for line in log.splitlines() if f"[{sender.pid}]" in line and "terminat" in line
         )
         assert "administrator command" in end
-    finally:
-        worker.resume()
     cluster.subscriber.assert_agrees(cluster.ledger)
 
 
@@ -164,6 +162,48 @@ def test_a_subscriber_is_held_behind_the_standbys(own_folder: Path, version: int
         a_silent_subscriber_keeps_its_session_but_delays_no_stop(cluster)
         a_subscriber_that_keeps_failing_is_a_problem(cluster)
         a_slot_that_the_subscriber_made_is_held_too(cluster)
+
+
+def test_an_accepted_loss_puts_a_held_subscriber_in_doubt(own_folder: Path) -> None:
+    with publishing(own_folder, 17) as cluster:
+        stack, leader = cluster.stack, cluster.await_copies()
+        standby = min(cluster.servers.postgres.keys() - {leader})
+        with cluster.subscriber.paused():
+            kill(stack, standby)
+            cluster.ledger.goes_on()
+            kill(stack, leader)
+            eventually(lambda: "no leader" in str(stack.status()["problems"]), 90)
+            stack.run("failover", str(stack.file), "--yes", "--accept-loss")
+            eventually(lambda: SKIPPED in str(stack.status()["problems"]), 60)
+        cluster.restart(standby)
+        cluster.subscriber.assert_agrees(cluster.ledger)
+        assert SKIPPED not in str(stack.status())
+
+
+def test_a_standalone_server_does_not_wait_for_it(own_folder: Path) -> None:
+    server = {
+        "source": "postgres-server",
+        "name": "db",
+        "ca": "own",
+        "key_length": None,
+        "certificate_validity_period": 8760,
+        "certificate_early_renewal": 720,
+        "slots": {SLOT: {"database": "postgres"}},
+    }
+    with stack_in(own_folder, "t-publisher") as stack:
+        stack.write(certificate_authorities={"own": {}}, modules={"db": server})
+        stack.up()
+        admin = stack.dsn("--admin", "--database=postgres", "--with-password")
+        with writing(admin) as ledger, subscribing(admin) as subscriber:
+            subscriber.assert_agrees(ledger)
+            with subscriber.frozen():
+                ledger.goes_on()
+                stack.run("stop", str(stack.file), "--yes")
+            stack.run("start", str(stack.file))
+            log = stack.run("logs", str(stack.file), "--lines=2000").stdout
+            assert "database system is shut down" in log
+            assert "replication timeout" not in log
+            subscriber.assert_agrees(ledger)
 
 
 def test_before_17_only_a_failover_that_skips_rows_is_a_problem(own_folder: Path) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
 
+import psutil
 import psycopg
 from psycopg.conninfo import make_conninfo
 
@@ -39,7 +40,7 @@ class Subscriber:
         blocks = re.findall(r"```sql\n(.*?) *```", PAGE.read_text(), re.DOTALL)
         publish, subscribe = (dedent(block).replace("orders", TABLE) for block in blocks[:2])
         with psycopg.connect(self.publisher, autocommit=True) as session:
-            for statement in publish.splitlines():
+            for statement in publish.split(";"):
                 session.execute(statement.encode())
         self.server.sql(f"CREATE SCHEMA {SCHEMA}", f"CREATE TABLE {TABLE} (id bigint)")
         self.server.sql(subscribe.replace("'…'", self.connection))
@@ -49,6 +50,17 @@ class Subscriber:
         self.server.stop()
         yield
         self.server.start()
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """It stays connected, and confirms nothing."""
+        ((pid,),) = self.server.sql("SELECT pid FROM pg_stat_subscription WHERE relid IS NULL")
+        worker = psutil.Process(pid)
+        worker.suspend()
+        try:
+            yield
+        finally:
+            worker.resume()
 
     def copy_again(self) -> None:
         """With a new slot, after its own was lost."""

@@ -1,5 +1,6 @@
 """A leader and one standby behind a load balancer, with a subscriber's slot."""
 
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +19,11 @@ def stack(folder: Path) -> Iterator[Stack]:
     slots = {"cdc": {"database": "app", "plugin": "test_decoding"}}
     with stack_in(folder, "t-two") as made:
         cluster = {**UNTUNED, "postgres": {"members": 2, "slots": slots}}
-        made.write(cluster, sentinel={"enabled": False})
+        programs = Path(sys.prefix, "postgresql-17/bin")
+        binaries = {"postgresql": str(programs)} if programs.is_dir() else {}
+        made.write(
+            cluster, platform={"kind": "local", "binaries": binaries}, sentinel={"enabled": False}
+        )
         made.up()
         yield made
 

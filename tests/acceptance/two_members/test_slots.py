@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import psutil
 import psycopg
 import pytest
 
@@ -37,6 +39,27 @@ def test_no_change_is_lost_when_the_primary_changes(stack: Stack) -> None:
     changes = " ".join(row[0] for row in ask(stack, read))
     assert "n[integer]:1" in changes
     assert "n[integer]:2" in changes
+
+
+@pytest.mark.guards_data
+def test_a_change_cannot_be_read_before_the_standby_has_it(stack: Stack) -> None:
+    servers, leader = members(stack), stack.leader()
+    if int(str(servers.setting(leader, "server_version_num"))) < 170000:
+        pytest.skip("PostgreSQL 17 is not installed")
+    (standby,) = servers.postgres.keys() - {leader}
+    receiver = psutil.Process(servers.one(standby, "select pid from pg_stat_wal_receiver"))
+    read = "select data from pg_logical_slot_get_changes('cdc', null, null)"
+    waits = "select count(*) from pg_stat_activity where wait_event = 'WaitForStandbyConfirmation'"
+    uri = stack.dsn("--admin", "--database", "app")
+    with psycopg.connect(uri, autocommit=True) as session, ThreadPoolExecutor() as pool:
+        receiver.suspend()
+        try:
+            session.execute("set synchronous_commit = local; create table early as select 7 as n")
+            changes = pool.submit(session.execute, read)
+            eventually(lambda: servers.one(leader, waits) == 1)
+        finally:
+            receiver.resume()
+        assert "n[integer]:7" in str(changes.result().fetchall())
 
 
 @pytest.mark.exhaustive

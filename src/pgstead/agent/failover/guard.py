@@ -43,6 +43,7 @@ from pgstead.agent.failover.wal_reports import (
     wal_session,
 )
 from pgstead.agent.postgres.standby_settings import COMMITS, any_of
+from pgstead.agent.postgres.wal_positions import UNPROVED_AT
 
 _PATIENT_SECONDS = 1.0
 """For the other members to report, before the key is given to one that is ahead."""
@@ -218,6 +219,9 @@ class PromotionGuard:
         written = self.etcd.write(put, delete=used_up, unchanged=unchanged)
         if written:
             self.timeline = timeline
+            if not step.proved and reports[self._member.name].slots:
+                with suppress(OSError):  # the promotion is recorded, and must go on
+                    write_durably(f"{self._member.data}/{UNPROVED_AT}", str(end.timeline))
             how = (
                 "it has every acknowledged commit"
                 if step.proved

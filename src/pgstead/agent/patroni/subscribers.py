@@ -16,13 +16,8 @@ from typing import Any
 
 from pgstead.agent.patroni.lost_slots import LOST
 from pgstead.agent.patroni.wrapping import patroni_module, wrapping
+from pgstead.agent.postgres.shutdown import SUBSCRIBER_SECONDS, end_subscribers
 from pgstead.agent.postgres.standby_settings import HOLDS_SINCE
-
-_SUBSCRIBER_SECONDS = 1.0
-"""A shutdown waits until every subscriber has confirmed all. A slower one reads on afterwards."""
-
-_SUBSCRIBERS_TITLE = ": walsender ((?!replicator )|.* START_REPLICATION)"
-"""That of a standby's sender has the role `replicator`, and ends with a position."""
 
 _CREATE = "pg_create_logical_replication_slot(%s, %s"
 
@@ -67,20 +62,11 @@ def copy_failover_slots() -> None:
             yield _Cursor(cursor) if cursor.connection.server_version >= HOLDS_SINCE else cursor
 
 
-def _end_subscribers(postmaster: Any) -> None:
-    """By their titles, since a server that stops takes no session."""
-    with suppress(Exception):  # psutil's errors: the process has ended
-        for child in postmaster.children():
-            with suppress(Exception):
-                if re.search(_SUBSCRIBERS_TITLE, " ".join(child.cmdline())):
-                    child.terminate()
-
-
 def stop_without_subscribers() -> None:
     @wrapping(patroni_module("postgresql").PostmasterProcess)
     def signal_stop(stop: Any, postmaster: Any, *arguments: Any) -> Any:
         with suppress(RuntimeError):  # no thread can start
-            timer = threading.Timer(_SUBSCRIBER_SECONDS, _end_subscribers, [postmaster])
+            timer = threading.Timer(SUBSCRIBER_SECONDS, end_subscribers, [postmaster.pid])
             timer.daemon = True
             timer.start()
         return stop(postmaster, *arguments)

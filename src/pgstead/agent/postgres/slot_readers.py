@@ -48,6 +48,16 @@ SET_READ_MARKS = setting_marks(
     f"SELECT DISTINCT mark FROM ({READERS_QUERY}) readers WHERE mark IS NOT NULL", _MARK
 )
 
+
+def doubting_all(timeline: int) -> str:
+    """SQL for when commits of that timeline may be lost, which even a held subscriber has read."""
+    return f"""
+SET LOCAL synchronous_commit = local;
+SELECT pg_replication_origin_create('{READ_MARK}{timeline}_' || slot_name) FROM {_SLOTS} WHERE NOT
+  EXISTS (SELECT FROM pg_replication_origin WHERE (regexp_match(roname, '{_MARK}'))[2] = slot_name)
+"""
+
+
 UNFLAGGED_QUERY = f"""
 SELECT slot_name FROM {_SLOTS} WHERE holds AND columns ->> 'failover' = 'false'
   AND columns ->> 'invalidation_reason' IS NULL"""

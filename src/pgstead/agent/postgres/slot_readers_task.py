@@ -21,7 +21,9 @@ from pgstead.agent.postgres.slot_readers import (
     READERS_QUERY,
     SET_READ_MARKS,
     UNFLAGGED_QUERY,
+    doubting_all,
 )
+from pgstead.agent.postgres.wal_positions import UNPROVED_AT
 
 _WAITING_SECONDS, _CALM_SECONDS = 5.0, 60.0
 """Between two looks: while a subscriber that is not held has yet to connect, and otherwise."""
@@ -57,6 +59,9 @@ def _see_to_slots(agent: Agent, data: Path) -> bool:
     """Returns whether each slot is held, or has a mark that needs no second look."""
     kept = listed(json.loads((data / "patroni.dynamic.json").read_bytes()))
     with closing(SqlSession(agent.member, crowded=False, **AS_WAL_SENDER)) as session:
+        with suppress(FileNotFoundError):
+            session.rows(doubting_all(int((data / UNPROVED_AT).read_text())))
+            (data / UNPROVED_AT).unlink()
         session.rows(GIVE_SUBSCRIBERS_TIME)
         session.rows(SET_READ_MARKS)
         for (name,) in session.rows(UNFLAGGED_QUERY):

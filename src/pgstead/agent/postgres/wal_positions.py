@@ -3,6 +3,9 @@
 COPIED_AT = "pgstead.copied"
 """In data that was copied from a backup: the leader's timeline and position at that time."""
 
+UNPROVED_AT = "pgstead.unproved"
+"""In the data of a member with slots that was promoted with a possible loss: its timeline then."""
+
 # A file's name ends with the upper half of its position, and its number within that half.
 SLOT_LACKS_WAL = (
     "restart_lsn - '0/0' < (select min("

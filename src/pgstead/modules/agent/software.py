@@ -63,6 +63,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.idle_clients_task,
     upkeep.lost_slots_task,
     upkeep.orphans_task,
+    upkeep.shutdown_task,
     upkeep.subscribers_task,
     upkeep.subscriptions_task,
     repair_task,
@@ -110,6 +111,7 @@ def agent_software(site: Site) -> Software:
     command = (python(site.context.facts), "-IS", path(PROGRAM), path(SETTINGS))
     filters = any(one.filters for one in tasks)
     is_early = any(one.precedes_patroni for one in tasks)
+    outlived = next((task.outlives for task in tasks if task.outlives), None)
     reloaded = OnChange.RELOAD
     own = Software(
         packages=(Package("python3"),),
@@ -140,7 +142,7 @@ def agent_software(site: Site) -> Software:
                 on_change=reloaded,
                 beforehand=(*command, "before") if is_early else (),
                 afterwards=(*command, "after") if filters else (),
-                before="patroni" if is_early else None,
+                before="patroni" if is_early else outlived,
                 capabilities=("CAP_NET_ADMIN",) if filters else (),
                 groups=("systemd-journal",) if any(one.reads_journal for one in tasks) else (),
             ),

@@ -28,7 +28,8 @@ class Task:
     """`source` is its file in `agent/`, `settings` are JSON, and `software` is what else it needs.
 
     One that `filters` packets gets the agent the right to do so, as does one that `reads_journal`.
-    One that `precedes_patroni` has work that must end before Patroni starts at boot.
+    One that `precedes_patroni` has work that must end before Patroni starts at boot. The agent
+    stops only after the service that a task `outlives`.
     """
 
     name: str
@@ -38,3 +39,4 @@ class Task:
     filters: bool = False
     reads_journal: bool = False
     precedes_patroni: bool = False
+    outlives: str | None = None

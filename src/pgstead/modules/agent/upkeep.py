@@ -65,6 +65,14 @@ def subscribers_task(site: Site) -> Task | None:
     return Task("subscribers", "postgres/slot_readers_task.py")
 
 
+def shutdown_task(site: Site) -> Task | None:
+    """In a cluster, Patroni does this work."""
+    variables = site.variables
+    if isinstance(variables, PatroniServer) or not (variables.logical and site.context.is_current):
+        return None
+    return Task("shutdown", "postgres/shutdown_task.py", outlives="postgres")
+
+
 def subscriptions_task(site: Site) -> Task | None:
     """It is worth neither a replaced machine, nor an agent of its own on one computer."""
     if not isinstance(site.variables, PatroniServer) or site.context.unreachable:

@@ -352,7 +352,8 @@ class Upgrade(Checks):
         self._write(stopping=True)
         self.stopped_at = time.monotonic()
         with waiting_for(f"PostgreSQL on {leader} to stop", STOP_SECONDS):
-            if subscribers and int(self.note.old) < 17:  # noqa: PLR2004 - pg_upgrade checks it
+            # From 17 on pg_upgrade checks it, but a standalone server's stop waits for nobody.
+            if subscribers and (int(self.note.old) < 17 or self.target.scope is None):  # noqa: PLR2004
                 self._call(leader, "drain")
             self._stop_service(leader)
             ended = self._call(leader, "stop")

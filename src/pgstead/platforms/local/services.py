@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from pgstead.errors import NotReady, PlatformError
+from pgstead.membership import AGENT
 from pgstead.platforms.local import processes, sockets
 from pgstead.platforms.local.card import Card, ServiceCard
 from pgstead.platforms.local.files import make_folder, tail_of
@@ -108,7 +109,8 @@ class Services:
     def stop_all(self) -> None:
         """Stop everything that runs on the machine cleanly, and verify that it is gone."""
         self.supervisor.deactivate(self.card.machine)
-        for service in reversed(self.card.services):
+        # As with systemd, the agent is the last: it may have to help PostgreSQL to stop.
+        for service in sorted(self.card.services[::-1], key=lambda each: each.name == AGENT):
             self.stop_one(service)
         self.forget_programs()
         self._end_the_rest()
