@@ -53,8 +53,8 @@ def test_moments_until_then_are_found(moment: float, *, reached: bool) -> None:
     assert (found.reached, found.position < PARTED) == (reached, True)
 
 
-def test_a_timeline_after_skipped_ones_is_named() -> None:
+def test_the_own_line_is_followed_past_skipped_numbers_and_beside_a_stray_timeline() -> None:
     promoted = Timeline(12, 80, {1: PARTED})
-    assert choose([BACKUP], [promoted], 100).timeline == "12"
-    skipped = [Timeline(number, 80) for number in range(2, 12)]
-    assert choose([BACKUP], [*skipped, promoted], 100).timeline == "latest"
+    stray = Timeline(13, 90, {1: PARTED, 12: PARTED + 8}, stray=True)
+    choice = choose([BACKUP], [promoted, stray], 100)
+    assert (choice.timeline, choice.number) == ("latest", 12)

@@ -74,6 +74,14 @@ def test_the_wal_from_where_the_leader_has_left_is_kept(
     assert not any(path.stat().st_mode & 0o077 for path in (folder, *folder.iterdir()))
 
 
+def test_the_remains_of_an_earlier_failover_do_not_give_the_position(data: str) -> None:
+    wal = Path(data, "pg_wal")
+    (wal / "00000002.history").write_text("1\t0/2010\tno recovery target specified\n")
+    shutil.copy(wal / segment_at(1, 4 * SIZE, SIZE), wal / segment_at(2, 4 * SIZE, SIZE))
+    leader = LeaderWal(3, 9 * SIZE, {**LEADER.left, 2: 4 * SIZE + 32}, SIZE)
+    assert "from 0/4020 on" in keep_discarded_wal("", data, leader, "a rewind")
+
+
 def test_nothing_is_kept_if_the_leader_has_every_commit(
     data: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -137,7 +137,7 @@ def test_the_backup_program_has_all_that_a_machine_calls_by_itself() -> None:
     script = (Path(agent.__file__).parent / "backups/pgbackrest.sh.j2").read_text()
     code = re.sub(r"(?m)^\s*#.*", "", script)
     called = {*re.findall(r"\b(?:program|hand_over) (\w+)", code)}
-    called |= {"look", *re.findall(r'verb="(\w+)', text)}
+    called |= {"look", "strays", *re.findall(r'verb="(\w+)', text)}
     table = joined_files(text)["pgstead.agent.backups.main"].partition("VERBS")[2].partition("}")[0]
     called -= {"verify", "tidy"}  # user data has no room for checks
     assert called == {*OWN_VERBS, "relay"} == set(re.findall(r'"([\w-]+)":', table))

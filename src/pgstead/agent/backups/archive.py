@@ -9,7 +9,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
 from pgstead.agent.backups.listing import waiting_files
-from pgstead.agent.backups.repository import archive_ids, check_answers
+from pgstead.agent.backups.repository import (
+    archive_ids,
+    check_answers,
+    is_number_taken,
+    prepare_stanza,
+)
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.common.files import read_text, remove_file
 from pgstead.agent.common.wait import wait_for_zero
@@ -58,7 +63,8 @@ def _is_past_end(name: str, size: int, ends: dict[int, int]) -> bool:
 
 
 def _push_segment(server: Server, name: str) -> None:
-    server.backrest("archive-push", f"{server.data}/pg_wal/{name}")
+    if not is_number_taken(server, name):
+        server.backrest("archive-push", f"{server.data}/pg_wal/{name}")
 
 
 def is_archived(server: Server, name: str) -> bool:
@@ -73,11 +79,12 @@ def is_archived(server: Server, name: str) -> bool:
 
 
 def archive_missed(server: Server) -> None:
-    """Archive the segments of the former timeline that nobody has marked for the archive.
+    """Archive a new timeline's history, and the former one's segments that nobody has marked.
 
     A standby whose leader dies at the very end of a segment has that one whole, but walreceiver
     marks a segment only when it opens the next. Until a checkpoint, recoveries would end there.
     """
+    prepare_stanza(server, histories=True)
     size, ends = _segment_bytes(server), _timeline_ends(server)
     for name in _local_segments(server):
         marked = _has_status(server, name, "ready") or _has_status(server, name, "done")

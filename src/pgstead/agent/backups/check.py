@@ -18,12 +18,13 @@ from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
 from pgstead.agent.backups.repository import check_answers
 from pgstead.agent.backups.server import Failure, Server, run_tool
 from pgstead.agent.backups.tables import TableFindings, check_tables
-from pgstead.agent.backups.timelines import TakenBackup
+from pgstead.agent.backups.timelines import TakenBackup, archive_end, known_timelines
 from pgstead.agent.backups.turns import CHECK_COPY
 from pgstead.agent.backups.watch import Watch, with_time_left
 from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.sql import quote_literal
 from pgstead.agent.common.units import counted, format_size, some
+from pgstead.agent.common.wal import format_lsn, segment_begin
 
 _DEFAULT_MAX_WAL_SIZE = 1 << 30
 
@@ -67,6 +68,15 @@ class CheckResult:
     not_checked: list[str] = field(default_factory=list)
     skipped: bool = False
     intact: bool = False
+
+
+@dataclass(frozen=True)
+class _Wal:
+    """What follows a backup in the archive: along which timeline, up to where, how many bytes."""
+
+    timeline: int
+    end: int
+    size: int
 
 
 def check(server: Server, *, label: str = "", last: bool = True) -> CheckResult:
@@ -118,15 +128,14 @@ def _max_wal_size(server: Server) -> int:
     return _DEFAULT_MAX_WAL_SIZE
 
 
-def _backup_and_wal(server: Server, label: str) -> tuple[TakenBackup, int]:
-    """The backup, and about how many bytes of WAL follow it."""
+def _backup_and_wal(server: Server, label: str) -> tuple[TakenBackup, _Wal]:
     stanza = read_stanza(server, server.patience)
     backups = [taken for taken in stanza.taken if label in ("", taken.label)]
     if not backups:
         raise Failure(f"there is no backup {label or 'yet'}")
-    timelines = list_archive(server, stanza, GLANCE).timelines
-    end = max((row.end for line in timelines for row in line.archived), default=0)
-    return backups[-1], max(0, end - backups[-1].first)
+    known = known_timelines(stanza.taken, list_archive(server, stanza, GLANCE).timelines)
+    end = archive_end(known[-1], known, stanza.segment_size)
+    return backups[-1], _Wal(known[-1].number, end, max(0, end - backups[-1].first))
 
 
 def _failure_of(error: Failure | OSError) -> Failure:
@@ -166,13 +175,13 @@ def _without_copy(server: Server, backup: TakenBackup, failure: Failure) -> Chec
 
 
 def _check_copy(
-    server: Server, wal: int, result: CheckResult, findings: TableFindings, said: list[str]
+    server: Server, wal: _Wal, result: CheckResult, findings: TableFindings, said: list[str]
 ) -> None:
     began = time.monotonic()
-    made = throwaway_copy(server, CHECK_COPY, [result.label], "latest", wal)
+    made = throwaway_copy(server, CHECK_COPY, [result.label], wal.size)
     with made as (copy, _), HandStarted(server, copy, settings_for(server, copy)) as postgres:
         postgres.settings["fsync"] = "off"
-        Replay(postgres, wal).run("latest", {})
+        _replay_all(postgres, wal)
         result.recovery_seconds = round(time.monotonic() - began)
         said.append(f"ready after {result.recovery_seconds} s")
         said += [one[6:] for one in postgres.log() if "last completed transaction" in one][-1:]
@@ -197,6 +206,19 @@ def _check_copy(
         f"has {counted(findings.rows, 'row')} in {counted(findings.tables, 'table')}"
         f" of {counted(findings.databases, 'database')}"
     )
+
+
+def _replay_all(postgres: HandStarted, wal: _Wal) -> None:
+    """PostgreSQL takes the first missing segment for the end of the archive."""
+    replay = Replay(postgres, wal.size)
+    replay.run(str(wal.timeline), {})
+    size = replay.segment_size
+    reached = max(segment_begin(name, size) + size for name in replay.served)
+    if reached < wal.end:
+        raise Failure(
+            f"the recovery ended at {format_lsn(reached)}, {format_size(wal.end - reached)} before"
+            f" the end of timeline {wal.timeline}: there is a gap in the WAL archive"
+        )
 
 
 def _lacking(server: Server, reached: str, result: CheckResult) -> list[str]:

@@ -200,7 +200,7 @@ def with_source(server: Server) -> Server:
     return replace(server, stanza_of=named or server.stanza_of)
 
 
-def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str) -> None:
+def restore_files(server: Server, copy: Copy, manifest: Manifest) -> None:
     """Fill a copy from a backup. Files that it has already are compared, not fetched again.
 
     Raises `Failure`; its kind is `damaged` if the repository answers, but not with these files.
@@ -223,7 +223,7 @@ def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str)
     words = server.backrest_words(
         f"--set={label}",
         "--type=default",
-        f"--target-timeline={timeline}",
+        "--target-timeline=current",  # `Replay` chooses; pgBackRest would check the highest one
         f"--tablespace-map-all={copy.root}/tablespaces",
         *(f"--tablespace-map={oid}={copy.folder(oid)}" for oid in manifest.locations),
         *(["--delta"] if again else []),
@@ -285,7 +285,7 @@ def _check_room_beside(server: Server, copy: Copy, sizes: Mapping[str, int]) -> 
 
 @contextmanager
 def throwaway_copy(
-    server: Server, suffix: str, labels: Sequence[str], timeline: str, wal: int
+    server: Server, suffix: str, labels: Sequence[str], wal: int
 ) -> Iterator[tuple[Copy, list[str]]]:
     """A copy from the first of these backups that is whole, and why the others were not used."""
     skipped: list[str] = []
@@ -294,7 +294,7 @@ def throwaway_copy(
             with skipping_damaged(label, labels, skipped):
                 manifest = read_manifest(server, label)
                 copy = passing_copy(server, suffix, manifest, wal)
-                restore_files(server, copy, manifest, timeline)
+                restore_files(server, copy, manifest)
                 break
         yield copy, [*skipped, used_instead(copy)] if skipped else []
     finally:

@@ -20,7 +20,7 @@ from typing import Any
 from pgstead.agent.backups.peers import PeerExchange
 from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE, SECOND
 from pgstead.agent.common.pgdata import read_postmaster
-from pgstead.agent.common.process import Child, send_signal, start_program
+from pgstead.agent.common.process import Child, run_program, send_signal, start_program
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.daemon.tasks import Agent, task
 
@@ -141,6 +141,11 @@ def _look_and_start(
         last = os.fsdecode(complained).strip().rpartition("\n")[2]
         raise OSError(f"cannot tell what is due: {last or f'exit code {look.returncode}'}")
     found = json.loads(said.splitlines()[-1])["answer"]
+    strays = found.get("strays")
+    if strays and peers.reserve_timelines(strays) and not found["recorded"]:
+        agent.log(f"timeline {strays} in the archive is not the cluster's; no restore follows it")
+        request = json.dumps({"up_to": strays, "_server": {"repository": jobs.repository}})
+        run_program([*python, *program, "strays", request], None, _LOOK_SECONDS)
     if found["said"]:
         agent.log(found["said"])
     if verb := found["verb"]:

@@ -146,6 +146,13 @@ def write_note(server: Server, name: str, content: dict[str, Any]) -> None:
         write_durably(server.note(name), text, sync=False)
 
 
+def stray_timelines(server: Server, stanza: Stanza) -> list[int]:
+    """Those that a leader has last recorded, also in a repository that was moved since."""
+    stored = (json.loads(each.get("pgstead-strays", "{}")) for each in stanza.annotations.values())
+    last = max((read_note(server, "strays.json"), *stored), key=lambda record: record.get("at", 0))
+    return list(last.get("timelines", ()))
+
+
 def runs_as_leader(server: Server) -> bool:
     """Whether PostgreSQL runs on this machine, and not as a standby."""
     pid = read_postmaster(server.data).pid
@@ -190,6 +197,8 @@ def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
         _list_folders(server, noted, names, pending, effort)
         lines = _read_histories(server, noted, entries)
         timelines = _with_rows(lines, noted["folders"], names, stanza.segment_size, backlog)
+        strays = stray_timelines(server, stanza)
+        timelines = [replace(line, stray=line.number in strays) for line in timelines]
         if holes(stanza.taken, timelines):
             timelines = _with_last_commits(server, noted, timelines, stanza.segment_size)
     finally:

@@ -23,6 +23,7 @@ from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.lost_segment import is_segment_lost
 from pgstead.agent.backups.member import copy_member, prepare_standby, standby_room
+from pgstead.agent.backups.own_line import record_strays
 from pgstead.agent.backups.preview import open_preview
 from pgstead.agent.backups.relay import relay_duty
 from pgstead.agent.backups.replacement import (
@@ -101,6 +102,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "standbys": fit_standbys,
     "stanza": Server.stanza,
     "state": backups_state,
+    "strays": record_strays,
     "survey": survey_repository,
     "tidy": remove_leftover,
     "timelines": list_timelines,

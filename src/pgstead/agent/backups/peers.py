@@ -9,6 +9,7 @@ from typing import Any
 
 from pgstead.agent.daemon.keys import BACKUP_CHECK_KEYS
 from pgstead.agent.daemon.tasks import Agent
+from pgstead.agent.patroni.skipped_timelines import taken_timeline
 
 
 class PeerExchange:
@@ -43,3 +44,16 @@ class PeerExchange:
             key = self.prefix + member
             with suppress(OSError):
                 self.etcd.write({key: json.dumps(facts)}, leases={key: lease})
+
+    def reserve_timelines(self, last: int) -> bool:
+        """Keep promotions from taking a number up to `last`. Returns whether this member leads."""
+        if not self.etcd:
+            return True
+        with suppress(OSError, KeyError):
+            keys = self.etcd.read()
+            key, taken = taken_timeline(keys)
+            if taken < last:
+                revision = keys[key].revision if taken else 0
+                self.etcd.write({key: str(last)}, unchanged={key: revision})
+            return keys["leader"].value == self.agent.member.name
+        return False

@@ -16,7 +16,7 @@ _FORSAKEN = 60
 def open_preview(server: Server, *, address: str, port: int, **wanted: Any) -> None:
     """Open what a restore would bring, report that, and remove it when told to stop."""
     request, server = RestoreRequest(**wanted), with_source(server)
-    made = throwaway_copy(server, ".preview", request.labels, request.timeline, request.wal)
+    made = throwaway_copy(server, ".preview", request.labels, request.wal)
     with alone(server, "previewing"), made as (copy, skipped):
         settings = settings_for(server, copy) | {
             "listen_addresses": address,

@@ -1,4 +1,4 @@
-"""The last check, the last failed backup and a failed expiry, as every member can read them.
+"""The last check, the last failed backup, a failed expiry and stray timelines, for all members.
 
 Each is an annotation of the backup that was the newest then, so `info` brings them along, and they
 expire with it. (`repo-put` is internal, and pgBackRest removes it after 2.59.) A note on this
@@ -90,7 +90,7 @@ def store_records(server: Server, stanza: Stanza) -> None:
     """
     if not stanza.taken or stanza.busy or not runs_as_leader(server):
         return
-    for name in (*CHECK_RECORDS, "failed", "expiry"):
+    for name in (*CHECK_RECORDS, "failed", "expiry", "strays"):
         record, stored = last_record(server, stanza, name), _stored_records(server, stanza, name)
         # An expiry that has succeeded says nothing, and is news only after one that failed.
         latest = max(stored, key=lambda one: one["at"], default={})

@@ -27,6 +27,7 @@ from typing import Any
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.copies import Copy
 from pgstead.agent.backups.disks import PG_WAL, bytes_in, names_in, remove_path
+from pgstead.agent.backups.own_line import newest_timelines
 from pgstead.agent.backups.server import Failure, Server, checked
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records, wal_page_size
 from pgstead.agent.backups.watch import Watch, with_time_left
@@ -288,6 +289,7 @@ class Replay:
         self.last_pages: dict[int, bytes] = {}
         self.segment_size = 0
         control = postgres.server.control(self.copy.data)
+        self.first_timeline = int(control.get("Latest checkpoint's TimeLineID", 1))
         self.version = f"PG_{data_version(self.copy.data)}_{control.get('Catalog version number')}"
 
     def run(self, timeline: str, target: Mapping[str, str], *, promote: bool = True) -> None:
@@ -295,6 +297,10 @@ class Replay:
 
         Without `promote`, it is shut down at the end of the archive instead, and can go on later.
         """
+        if timeline == "latest":
+            timeline = str(newest_timelines(self.postgres.server)[0])
+        if timeline.isdigit() and int(timeline) <= self.first_timeline:
+            timeline = "current"  # it may have no history file
         for name in ("recovery.signal", "standby.signal"):
             remove_path(f"{self.copy.data}/{name}")
         write_durably(f"{self.copy.data}/{'recovery' if promote else 'standby'}.signal", "")

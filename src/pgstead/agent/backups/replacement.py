@@ -47,6 +47,7 @@ from pgstead.agent.backups.disks import (
     tablespace_home,
 )
 from pgstead.agent.backups.listing import waiting_files
+from pgstead.agent.backups.own_line import newest_timelines
 from pgstead.agent.backups.recovery import (
     HandStarted,
     Replay,
@@ -56,13 +57,11 @@ from pgstead.agent.backups.recovery import (
     put_back_records,
     settings_for,
 )
-from pgstead.agent.backups.repository import archived_histories
 from pgstead.agent.backups.server import Failure, Server, checked, run_tool
 from pgstead.agent.backups.watch import Watch
 from pgstead.agent.common.files import read_text, sync_folder, write_durably
 from pgstead.agent.common.wait import attempts
-from pgstead.agent.common.wal import timeline_of
-from pgstead.agent.patroni.skipped_timelines import write_placeholders
+from pgstead.agent.patroni.skipped_timelines import newest_history, write_placeholders
 
 _RESTORING, _DISCARDED = ".restoring", ".replaced"
 
@@ -357,7 +356,7 @@ def _restore_anew(server: Server, request: RestoreRequest) -> tuple[Copy, Restor
             sizes = expected_sizes(server, manifest, request.wal)
             if journal.overwritten or not _fits_beside(server, copy, journal, request, sizes):
                 _overwrite(server, copy, journal)
-            restore_files(server, copy, manifest, request.timeline)
+            restore_files(server, copy, manifest)
             break
     if journal.remarks:
         journal.remarks.append(used_instead(copy))
@@ -387,19 +386,12 @@ def _recover(
     journal.reach(_BEGUN)  # whether an interrupted replay can go on is not known
     if not journal.overwritten:  # it may have got another tablespace while it served
         journal.former = remember_disks(server)
-    if journal.same_cluster and request.timeline != "latest":
-        # The new timeline needs a number that this server has not used, in whichever repository.
-        for name in names_in(f"{server.data}/{PG_WAL}"):
-            if name.endswith(".history"):
-                shutil.copy(f"{server.data}/{PG_WAL}/{name}", copy.folder(PG_WAL))
-    is_alone = server.other and not server.then_conf and request.timeline != "latest"
-    if is_alone and not (journal.same_cluster or request.apart):
-        _skip_unseen_timelines(server, copy, request.timeline)
+    timeline = _skip_used_timelines(server, copy, journal, request)
     # Without a command, its WAL waits to be archived until it has taken the server's place.
     settings = {**settings_for(server, copy), **journal.limits, "archive_mode": "on"}
     settings["log_checkpoints"] = "on"
     with HandStarted(server, copy, settings) as postgres:
-        Replay(postgres, request.wal).run(request.timeline, request.target, promote=promote)
+        Replay(postgres, request.wal).run(timeline, request.target, promote=promote)
         times = _LAST_COMMIT.findall("\n".join(postgres.log()))
         journal.last_commit = times[-1] if times else journal.last_commit or ""
         if not promote:
@@ -421,15 +413,26 @@ def _recover(
     journal.reach(_RECOVERED)
 
 
-def _skip_unseen_timelines(server: Server, copy: Copy, followed: str) -> None:
-    """The lost cluster may have gone on in the repository that is not read.
+def _skip_used_timelines(
+    server: Server, copy: Copy, journal: RestoreJournal, request: RestoreRequest
+) -> str:
+    """Make the copy begin a timeline above all that were used. Returns the one to follow.
 
-    That one would refuse the WAL of another timeline with the same number, or mix the two.
+    PostgreSQL takes the first free number, and reads a history in the archive before one here.
     """
+    latest, highest = newest_timelines(server)
     own = int(server.control(copy.data)["Latest checkpoint's TimeLineID"])
-    own = int(followed) if followed.isdigit() else own
-    newest = max((own, *map(timeline_of, archived_histories(server))))
-    write_placeholders(copy.data, own, newest + _UNSEEN_TIMELINES)
+    is_alone = server.other and not server.then_conf and request.timeline != "latest"
+    if journal.same_cluster:
+        for name in names_in(f"{server.data}/{PG_WAL}"):
+            if name.endswith(".history"):
+                shutil.copy(f"{server.data}/{PG_WAL}/{name}", copy.folder(PG_WAL))
+        highest = max(highest, newest_history(server.data))
+    elif is_alone and not request.apart:
+        # The lost cluster may have gone on in the repository that is not read.
+        highest = max(highest, own) + _UNSEEN_TIMELINES
+    write_placeholders(copy.data, own, highest)
+    return str(latest) if request.timeline == "latest" else request.timeline
 
 
 def _check_prepared(postgres: HandStarted, limit: int) -> None:

@@ -68,7 +68,8 @@ class Look:
     """The `verb` and `request` of the job to start, if any, and what is `said` in the log.
 
     `answers` is whether PostgreSQL does, and `pause` are the seconds until the next look. `shared`
-    is for the other members (`turns.py`).
+    is for the other members (`turns.py`). `strays` is the highest timeline in the archive, if that
+    is above this primary's; they are `recorded` once no restore follows them.
     """
 
     pause: float
@@ -77,6 +78,8 @@ class Look:
     verb: str = ""
     request: dict[str, Any] = field(default_factory=dict)
     shared: dict[str, Any] = field(default_factory=dict)
+    strays: int = 0
+    recorded: bool = True
 
 
 def look_at_schedule(
@@ -175,9 +178,25 @@ def _due_on_leader(server: Server, running: Mapping[str, Any], peers: Peers, tim
     settled = found.listing.caught_up and seen.owed != "gap"
     if settled and (server.age("hole") or 0) > time.time() - began:
         server.forget("hole")
-    if "backup" in running or "expire" in running or found.stanza.busy:
+    look = _next_job(server, running, peers, seen, found.stanza, checking=checking)
+    for line in found.listing.timelines:
+        if line.number > timeline:
+            look.strays, look.recorded = line.number, line.stray
+    return look
+
+
+def _next_job(
+    server: Server,
+    running: Mapping[str, Any],
+    peers: Peers,
+    seen: Situation,
+    stanza: Stanza,
+    *,
+    checking: bool,
+) -> Look:
+    if "backup" in running or "expire" in running or stanza.busy:
         return Look(server.pause)
-    store_records(server, found.stanza)
+    store_records(server, stanza)
     if due := backup_due(seen):
         said, request = f"taking a backup: {due[0]} ({due[1]})", {"kind": due[0], "reason": due[1]}
         return Look(server.pause, said=said, verb="backup", request=request)

@@ -58,7 +58,7 @@ class Timeline:
     """A timeline: since when it is archived, and where it left each of those before it.
 
     `abandons` tells that a recovery began it, which left behind what came after its target.
-    `archived` is its WAL, the oldest first.
+    `archived` is its WAL, the oldest first. No restore follows a `stray` one (`own_line.py`).
     """
 
     number: int
@@ -66,6 +66,7 @@ class Timeline:
     left: Mapping[int, int] = field(default_factory=dict)
     abandons: bool = False
     archived: tuple[Archived, ...] = ()
+    stray: bool = False
 
 
 @dataclass(frozen=True)
@@ -215,10 +216,11 @@ def joined_rows(pieces: Iterable[Sequence[int]]) -> tuple[Archived, ...]:
 
 
 def known_timelines(taken: Sequence[TakenBackup], timelines: Iterable[Timeline]) -> list[Timeline]:
-    """All timelines, also those whose history nobody archived."""
+    """All timelines but the stray ones, also those whose history nobody archived."""
     begun = {one.timeline: Timeline(one.timeline, one.begin) for one in reversed(taken)}
     told = {one.number: one for one in timelines}
-    return sorted({1: Timeline(1, 0.0), **begun, **told}.values(), key=lambda one: one.number)
+    every = {1: Timeline(1, 0.0), **begun, **told}
+    return [every[number] for number in sorted(every) if not every[number].stray]
 
 
 def timeline_at(known: Sequence[Timeline], moment: float) -> Timeline:
@@ -274,6 +276,10 @@ def _reaches(backup: TakenBackup, line: Timeline, known: Iterable[Timeline]) -> 
     written = 0.0
     for one in known:
         end = ends.get(one.number, -inf)
+        # The archive may have another timeline under the number of an ancestor.
+        is_same = all(min(fork, end) == ends.get(former) for former, fork in one.left.items())
+        if not is_same and one.number in line.left and backup.timeline <= one.number:
+            return max(backup.end, written)
         for row in one.archived if one.number >= backup.timeline else ():
             if at < row.begin < end:
                 return backup.end if at < backup.position else max(backup.end, written)
@@ -281,6 +287,17 @@ def _reaches(backup: TakenBackup, line: Timeline, known: Iterable[Timeline]) -> 
                 at = min(row.end, end)
                 written = row.written if row.end <= end else 0.0
     return inf
+
+
+def archive_end(line: Timeline, known: Iterable[Timeline], size: int) -> int:
+    """Where the archived WAL of that timeline and its ancestors ends. `size` is a segment's."""
+    former = (
+        min(row.end, line.left[one.number] // size * size)
+        for one in known
+        for row in one.archived
+        if row.begin + size <= line.left.get(one.number, 0)
+    )
+    return max((*former, *(row.end for row in line.archived)), default=0)
 
 
 def leads_to(backup: TakenBackup, line: Timeline) -> bool:

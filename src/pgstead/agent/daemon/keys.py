@@ -23,6 +23,9 @@ FAILOVER_KEYS = f"{AGENT_KEYS}failovers/"
 LAST_LEADER_KEY = f"{AGENT_KEYS}last-leader"
 """Written before each promotion, and then by the leader's agent (`observation.LastLeader`)."""
 
+TIMELINE_KEYS = f"{AGENT_KEYS}timelines/"
+"""For each system identifier, the highest timeline that a promotion or the archive has taken."""
+
 ACCEPTED_LOSS_KEY = f"{AGENT_KEYS}accepted-loss"
 """On a short lease, with the name of a member that may be promoted without proof."""
 

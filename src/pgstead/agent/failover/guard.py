@@ -42,6 +42,7 @@ from pgstead.agent.failover.wal_reports import (
     relayed_reports,
     wal_session,
 )
+from pgstead.agent.patroni.skipped_timelines import newest_history, taken_timeline
 from pgstead.agent.postgres.standby_settings import COMMITS, any_of
 from pgstead.agent.postgres.wal_positions import UNPROVED_AT
 
@@ -94,14 +95,14 @@ class _Peer(threading.Thread):
 
 
 class PromotionGuard:
-    """`timeline` is the one that the promotion must take, or 0 where nothing is guarded.
+    """The promotion must take the timeline `number`. `timeline` is that too, or 0 without a proof.
 
     `backlog` is whether a member has yet to replay WAL, so that its readers may delay writes.
     """
 
     def __init__(self, member: LocalMember, roster: Roster) -> None:
         assert member.etcd is not None  # noqa: S101 - only Patroni members are promoted
-        self.timeline, self.backlog = 0, False
+        self.number, self.timeline, self.backlog = 0, 0, False
         self._member, self._roster = member, roster
         self.etcd = Etcd(member.etcd, member.address, timeout=1.0, patient=True)
         self._own = wal_session(member)
@@ -135,7 +136,8 @@ class PromotionGuard:
     def _round(self) -> bool:
         view, me = self._read_view(), self._member.name
         if not view.cluster.is_strict:
-            return True
+            self._view = None
+            return self.etcd.write(self._reserve(view), unchanged=view.revisions("leader"))
         if view.leader != me:
             for peer in self._peers.values():  # they now follow another member
                 peer.report = None
@@ -211,10 +213,21 @@ class PromotionGuard:
             former = etcd_view(keys).cluster.sync
         return replace(view, cluster=replace(cluster, sync=former))
 
+    def _reserve(self, view: EtcdView, *timelines: int) -> dict[str, str]:
+        """Choose a `number` that nobody has used. Returns what to write to etcd for it."""
+        key, taken = taken_timeline(view.keys)
+        own = newest_history(self._member.data)
+        self.number = 1 + max(taken, own, view.last_timeline, *timelines)
+        return {key: str(self.number)}
+
     def _record(self, view: EtcdView, reports: Mapping[str, WalReport], step: Promote) -> bool:
         """Note the promotion in etcd before it happens; False if the view is out of date."""
         now, end = datetime.now().astimezone().isoformat(), reports[self._member.name].end
-        timeline, put, unchanged = promotion_record(self._member.name, view, reports, step, now)
+        reserved = self._reserve(view, *(report.end.timeline for report in reports.values()))
+        timeline, put, unchanged = promotion_record(
+            self._member.name, view, reports, step, now, least=self.number
+        )
+        put.update(reserved)
         used_up = [ACCEPTED_LOSS_KEY, AWAITED_KEY]
         written = self.etcd.write(put, delete=used_up, unchanged=unchanged)
         if written:

@@ -149,7 +149,13 @@ def nominee(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) ->
 
 
 def promotion_record(
-    me: str, view: EtcdView, reports: Mapping[str, WalReport], step: Promote, now: str = ""
+    me: str,
+    view: EtcdView,
+    reports: Mapping[str, WalReport],
+    step: Promote,
+    now: str = "",
+    *,
+    least: int = 0,
 ) -> tuple[int, dict[str, str], dict[str, int]]:
     """The new timeline; what to write to etcd before the promotion; the keys that it relies on.
 
@@ -160,6 +166,7 @@ def promotion_record(
     """
     last, history = view.last_leader, stored_json(view.keys, "history")
     timeline = 1 + max(view.last_timeline, *(report.end.timeline for report in reports.values()))
+    timeline = max(timeline, least)
     line = [timeline - 1, reports[me].end.position, "no recovery target specified", now, me]
     history = [*(history if isinstance(history, list) else ()), line]
     note = LastLeader(me, timeline, last.standbys if last and step.proved else ())

@@ -10,11 +10,18 @@ import json
 import os
 import shutil
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from pgstead.agent.common.files import write_durably
-from pgstead.agent.common.wal import WAL_FILE_NAME, format_lsn, segment_begin
+from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.wal import (
+    WAL_FILE_NAME,
+    format_lsn,
+    segment_begin,
+    timeline_ends,
+    timeline_of,
+)
 from pgstead.agent.rebuild.conditions import LeaderWal
 from pgstead.agent.rebuild.data_folder import is_ahead
 
@@ -40,7 +47,7 @@ def keep_discarded_wal(programs: str, data: str, leader: LeaderWal | None, cause
     if leader is not None and is_ahead(programs, data, leader) is False:
         return ""
     starts = dict(leader.beyond(file.name for file in used)) if leader else {}
-    wanted = [wal / name for name in starts] if leader else used[::-1]
+    wanted = [wal / name for name in _remains_last(wal, starts)] if leader else used[::-1]
     if not wanted:
         return ""
     size = wanted[0].stat().st_size
@@ -50,7 +57,7 @@ def keep_discarded_wal(programs: str, data: str, leader: LeaderWal | None, cause
     folder.mkdir(0o700, exist_ok=True)
     for file in (*kept, *wal.glob("*.history")):
         write_durably(folder / file.name, file.read_bytes())
-    start = f" from {format_lsn(min(starts.values()))} on" if starts else ""
+    start = f" from {format_lsn(starts[wanted[0].name])} on" if starts else ""
     part = "" if kept == wanted else f" ({len(kept)} of {len(wanted)} segments fit)"
     message = (
         f"{cause} discards its WAL{start}, which may hold commits that the leader lacks; it is kept"
@@ -70,6 +77,17 @@ def kept_wal(data: str) -> dict[str, str]:
             else:
                 messages[folder.name] = json.loads((folder / _ABOUT).read_bytes())["text"]
     return messages
+
+
+def _remains_last(wal: Path, starts: Mapping[str, int]) -> list[str]:
+    """The segments in order, but last what lies past the ends of this server's former timelines."""
+    newest = max(starts, default="")[:8]
+    ends = timeline_ends(read_text(f"{wal}/{newest}.history") or "")
+
+    def is_left_over(name: str) -> bool:
+        return name[:8] != newest and starts[name] >= ends.get(timeline_of(name), 0)
+
+    return sorted(starts, key=is_left_over)
 
 
 def _holds_wal(file: Path) -> bool:

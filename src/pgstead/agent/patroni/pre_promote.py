@@ -27,7 +27,7 @@ from pgstead.agent.failover.guard import PromotionGuard, PromotionRefused, requi
 from pgstead.agent.failover.proof import Roster, roster_from
 from pgstead.agent.failover.wal_reports import END_READERS, read_wal_report, wal_session
 from pgstead.agent.patroni.lost_slots import BY_FAILOVER, give_up_slots, guarded
-from pgstead.agent.patroni.skipped_timelines import skip_timelines
+from pgstead.agent.patroni.skipped_timelines import newest_history, skip_timelines, stop_streaming
 
 _STALLED_SECONDS = 60
 """`after_promotion` leaves a member alone once its replay has not advanced for so long."""
@@ -57,9 +57,12 @@ def before_promotion(
         ]
         start_program(argv, stdout=None, stderr=None)
     try:
-        skip_timelines(member.data, guard.timeline - 1)
+        stop_streaming(member.data)
+        skip_timelines(member.data, guard.number - 1)
     except Exception as error:  # noqa: BLE001 - as above
         print(f"cannot skip timelines: {error}", file=sys.stderr)
+    if newest_history(member.data) >= guard.number:
+        raise PromotionRefused("another member was promoted meanwhile")
 
 
 def _give_up_missing_slots(member: LocalMember) -> None:

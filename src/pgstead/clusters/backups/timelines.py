@@ -50,7 +50,7 @@ WHAT_CAN = "`pgstead backups` shows what can be restored"
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """What to restore, and the timeline to follow from there, as PostgreSQL takes it.
+    """What to restore, and the timeline to follow from there; `latest` is the cluster's own.
 
     `number` is that timeline's. At most `wal` bytes are replayed, and all takes about `seconds`.
     `older` are the other backups that lead there, the newest first. `left` is where the timeline
@@ -109,9 +109,7 @@ def choose(
     full = max((one.end for one in taken if one.kind == "full" and one.end <= best.end), default=0)
     copying = sum(one.end - one.begin for one in taken if full <= one.end <= best.end)
     seconds = copying + wal / REPLAYED + RESTARTS
-    # PostgreSQL's search for the latest ends at the first number that a second site has skipped.
-    is_found = {one.number for one in known} >= set(range(best.timeline, line.number))
-    timeline = "latest" if line is known[-1] and is_found else name
+    timeline = "latest" if line is known[-1] else name
     return Choice(best, timeline, line.number, wal, seconds, tuple(older), line.left)
 
 
@@ -162,6 +160,7 @@ def timelines_of(answer: Iterable[Mapping[str, Any]]) -> tuple[Timeline, ...]:
             {int(number): at for number, at in one["left"].items()},
             one["abandons"],
             tuple(Archived(**row) for row in one["archived"]),
+            one.get("stray", False),
         )
         for one in answer
     )

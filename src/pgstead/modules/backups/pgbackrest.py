@@ -109,7 +109,7 @@ _ARCHIVES = frozenset({"archive_mode", "archive_command", "archive_library", "re
 
 SOURCE = "backups/main.py"
 
-OWN_VERBS = ("backup", "closed", "copy", "expire", "look", "missed", "ready")
+OWN_VERBS = ("backup", "closed", "copy", "expire", "look", "missed", "ready", "strays")
 """Those that a machine calls by itself. User data has no room for the check of backups."""
 
 

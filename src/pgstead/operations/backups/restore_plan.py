@@ -13,10 +13,18 @@ from typing import Any
 
 from pgstead.agent.backups.repository_names import IN_OTHER_REPOSITORY
 from pgstead.agent.common.wal import format_lsn
-from pgstead.clusters.backups.calls import follow
+from pgstead.clusters.backups.calls import ask, follow
 from pgstead.clusters.backups.catalog import taken_backups
 from pgstead.clusters.backups.repositories import repositories_of
-from pgstead.clusters.backups.timelines import Choice, TakenBackup, check_label, choose, shown
+from pgstead.clusters.backups.timelines import (
+    Choice,
+    TakenBackup,
+    Timeline,
+    check_label,
+    choose,
+    shown,
+)
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations.backups.restore_outcome import losses_ahead
@@ -246,7 +254,7 @@ class _Search:
             raise Refused(f"{name} has no backup yet", hint="`pgstead backup` takes one")
         if self.wanted.backup is not None:
             check_label(self.wanted.backup, taken)
-        timelines = timelines_in(self.session, self.machine, self.other)
+        timelines = self._timelines()
         fallbacks = self._fallback_backups()
 
         def chosen(moment: float, limit: float = inf) -> Choice:
@@ -273,6 +281,22 @@ class _Search:
         notes = (early,) if found["early"] else ()
         stop = _Stop(found["position"], None, tuple(found["dropping"]), notes)
         return chosen(moment, limit=found["limit"]), stop
+
+    def _timelines(self) -> tuple[Timeline, ...]:
+        """Those in the archive. The leader's schedule may not have seen a stray one yet."""
+        listed = partial(timelines_in, self.session, self.machine, self.other)
+        timelines, scope = listed(), self.target.scope
+        newest = max((line.number for line in timelines if not line.stray), default=1)
+        if scope is None or newest == 1 or self.source.system or self.source.place is not None:
+            return timelines
+        answer = patroni_view.ask(scope)
+        leader = answer[0].leader if answer else None
+        if not leader or (leader.timeline or newest) >= newest:
+            return timelines
+        with suppress(NotReady):  # it is not promoted, so its timeline says nothing
+            machine = scope.machine_of(leader.name) or self.machine
+            ask(self.session, machine, "strays", server=self.other, up_to=newest)
+        return listed()
 
     def _fallback_backups(self) -> list[TakenBackup]:
         """The other repository's backups, for the case that all in this one are damaged."""

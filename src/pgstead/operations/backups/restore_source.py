@@ -186,7 +186,9 @@ def merge_timelines(earlier: Sequence[Timeline], later: Sequence[Timeline]) -> t
         known = by_number.get(timeline.number, replace(timeline, archived=()))
         rows = sorted((*known.archived, *timeline.archived), key=lambda row: row.begin)
         first = min(known, timeline, key=lambda line: line.since or inf)
-        by_number[timeline.number] = replace(first, archived=tuple(rows))
+        by_number[timeline.number] = replace(
+            first, archived=tuple(rows), stray=known.stray or timeline.stray
+        )
     return tuple(by_number[number] for number in sorted(by_number))
 
 
