@@ -76,6 +76,11 @@ def promote_late(stack: Stack, servers: Members) -> None:
     try:
         starting = stack.start("start", str(stack.file), former)
         others = servers.postgres.keys() - {late}
+        (scope,) = servers.groups.patroni.values()
+        eventually(lambda: not servers.etcd.range(f"{scope.prefix}leader"), 120)
+        eventually(servers.api(former).answers, 120)
+        # As an agent would: Patroni elects nobody who lacks the recorded timeline.
+        servers.etcd.put(f"{scope.prefix}leader", former)
         leader = wait(
             lambda: next((name for name in others if is_primary(servers, name)), None),
             deadline=180,

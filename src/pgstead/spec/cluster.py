@@ -544,9 +544,6 @@ def risks(cluster: Cluster, never_leading: int = 0) -> Iterator[Finding]:
     yield from _under("etcd", _small_disk(cluster.etcd))
     yield from _under("postgres", _few_postgres(cluster.postgres, never_leading))
     yield from _under("postgres", _few_senders(cluster.postgres))
-    if str(cluster.postgres.parameters.get("fsync")).lower() in _OFF:
-        words = "without fsync, a crash of the machine can destroy its data"
-        yield ("postgres", "parameters", "fsync"), words
     for name, value in cluster.postgres.parameters.items():
         size = str(value).lower().removesuffix("mb").strip()
         if name.lower() == "wal_keep_size" and size.isdecimal() and int(size) < _LEAST_KEPT:

@@ -93,7 +93,6 @@ def test_an_impossible_cluster_is_refused_with_the_reason(cluster: str, words: s
         ("etcd: {members: 1}", "1 etcd member: if it fails"),
         ("postgres: {members: 1}", "1 PostgreSQL member: no other can take over"),
         ("postgres: {members: 2}", "if one of them fails, writes wait"),
-        ("postgres: {parameters: {fsync: off}}", "can destroy its data"),
         ("postgres: {parameters: {wal_keep_size: 0}}", "wal_keep_size: is less than 16MB"),
         ("postgres: {parameters: {wal_keep_size: 8MB}}", "Patroni uses its own default"),
         ("postgres: {maximum_lag_on_failover: 5}", "has no effect"),

@@ -85,6 +85,7 @@ from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Pos
 from pgstead.modules.upgrades import way_back_software
 from pgstead.passwords import unambiguous
 from pgstead.render import render
+from pgstead.spec.parameters.durability import durability_warnings
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
 
@@ -634,7 +635,9 @@ def cautions(variables: PatroniServer, context: Context) -> tuple[str, ...]:
         *lifetime_cautions(variables),
         *(found.warning for found in findings(timings)),
         *_replication(variables.patroni),
-        *_weak_commits(variables),
+        *durability_warnings(
+            variables.postgres.given_parameters, synchronous=variables.patroni.is_synchronous
+        ),
         *_passwords(variables.postgres),
         *_networks(variables.postgres, context),
         *_package(variables, context),
@@ -649,15 +652,6 @@ def _replication(patroni: Patroni) -> Iterator[str]:
         yield (
             "patroni.synchronous_settings.strict is false: without a standby, the primary"
             " confirms writes that no other server has, and nobody can take over from it."
-        )
-
-
-def _weak_commits(variables: PatroniServer) -> Iterator[str]:
-    level = str(variables.postgres.given_parameters.get("synchronous_commit")).lower()
-    if is_strict(variables.patroni) and level == "remote_write":
-        yield (
-            "synchronous_commit is remote_write: a commit does not wait for a standby's disk, so"
-            " it may be lost if that standby loses power and the leader fails."
         )
 
 

@@ -38,6 +38,7 @@ from pgstead.modules.postgres_server.installation import (
 )
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.spec.access import shut_out
+from pgstead.spec.parameters.durability import durability_warnings
 
 
 def machine(variables: PostgresServer, context: Context) -> Machine:
@@ -209,6 +210,10 @@ def cautions(variables: PostgresServer, context: Context) -> tuple[str, ...]:
     """Warnings about these variables, in whole sentences."""
     return (
         *lifetime_cautions(variables),
+        *durability_warnings(
+            variables.parameters,
+            synchronous=bool(variables.parameters.get("synchronous_standby_names")),
+        ),
         *_image(variables, context),
         *registry_cautions(variables.container_registry),
         *_networks(variables, context),
