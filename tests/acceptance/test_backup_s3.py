@@ -1,4 +1,4 @@
-"""Backups in a bucket: a real S3 server, over TLS, on loopback."""
+"""Backups in a bucket with Object Lock: a real S3 server, over TLS, on loopback."""
 
 import shutil
 import signal
@@ -14,7 +14,7 @@ from support.backups import backed_up, refusal
 from support.closed import trying
 from support.members import members
 from support.memory import beside_file
-from support.s3 import WEED, s3
+from support.s3 import WEED, locked_s3
 from support.stack import stack_in
 
 pytestmark = [
@@ -28,7 +28,7 @@ ALONE = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"
 
 @pytest.mark.guards_data
 def test_a_bucket_brings_back_a_stack_that_was_lost(memory_folder: Path) -> None:
-    with s3(memory_folder / "s3") as bucket, stack_in(memory_folder, "t-backup-s3") as stack:
+    with locked_s3(memory_folder / "s3") as bucket, stack_in(memory_folder, "t-backup-s3") as stack:
         settings = {"verify": False, "repository": {"s3": bucket.settings}}
         stack.write(ALONE, platform=beside_file(stack), backup=settings)
         stack.up()
@@ -78,7 +78,7 @@ def test_a_bucket_gives_back_what_was_deleted_from_etcd(own_folder: Path) -> Non
             "initial_members": [{"name": "keys", "ip": "${modules.keys.ip}"}],
         },
     }
-    with s3(own_folder / "s3") as bucket, stack_in(own_folder, "t-etcd-s3") as stack:
+    with locked_s3(own_folder / "s3") as bucket, stack_in(own_folder, "t-etcd-s3") as stack:
         stack.write(
             certificate_authorities={"own": {}},
             passwords={"root": {}},

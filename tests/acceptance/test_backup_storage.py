@@ -15,7 +15,7 @@ from pgstead.agent.backups.storage import Storage
 from pgstead.modules.backups.pgbackrest import access
 from pgstead.operations.backups.places import Place, opened_here
 from pgstead.spec.backup import Repository
-from support.s3 import ADDRESS, READER, WEED, Bucket, s3
+from support.s3 import ADDRESS, READER, WEED, Bucket, locked_s3
 from support.sftp import SSHD, key, sftp
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -31,7 +31,7 @@ def opened(**repository: Any) -> Iterator[Storage]:
 def bucket(folder: Path) -> Iterator[Bucket]:
     if WEED is None:
         pytest.skip("weed (SeaweedFS) is not installed")
-    with s3(folder / "s3") as made:
+    with locked_s3(folder / "s3") as made:
         yield made
 
 

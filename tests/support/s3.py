@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import json
 import os
 import secrets
@@ -10,18 +12,23 @@ import socket
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPSConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 from typing import Any
+from urllib.parse import urlsplit
 
+from pgstead.agent.backups.storage import signed_headers
 from pgstead.certificates import CertificateRequest, issue, make_authority
+from pgstead.modules.backups.pgbackrest import access
 from pgstead.run import run
+from pgstead.spec.backup import Repository
 from pgstead.waiting import wait
 
 WEED = shutil.which("weed", path=f"{sys.prefix}/bin:{os.environ['PATH']}")
@@ -117,6 +124,88 @@ def s3(folder: Path, address: str = ADDRESS, bucket: str = "backups") -> Iterato
         server.wait(30)
 
 
+class _Handler(BaseHTTPRequestHandler):
+    """Refuses an upload without its checksum, as Amazon does in a bucket with Object Lock."""
+
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def answer(self, content: bytes) -> tuple[int, dict[str, str], bytes]:
+        raise NotImplementedError
+
+    def do_GET(self) -> None:
+        content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        checksum = base64.b64encode(hashlib.md5(content, usedforsecurity=False).digest()).decode()
+        if self.command == "PUT" and self.headers["Content-MD5"] != checksum:
+            status, headers, body = 400, {}, b"<Error><Code>InvalidRequest</Code></Error>"
+        else:
+            status, headers, body = self.answer(content)
+        self.send_response_only(status)
+        headers.pop("Transfer-Encoding", None)
+        for name, value in {"Content-Length": str(len(body)), **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_HEAD = do_POST = do_PUT = do_DELETE = do_GET  # noqa: N815 - the class looks for these names
+
+    def handle(self) -> None:
+        with suppress(OSError):  # a client has given up
+            super().handle()
+
+
+@contextmanager
+def _serving(handler: type[_Handler], certificate: Path, key: Path) -> Iterator[str]:
+    """The endpoint of a server with that handler."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
+    with ThreadingHTTPServer((ADDRESS, 0), handler) as server:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        Thread(target=server.serve_forever).start()
+        try:
+            yield f"https://{ADDRESS}:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+_OBJECT_LOCK = {
+    "versioning": "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
+    "object-lock": (
+        "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>"
+        "<DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention>"
+        "</Rule></ObjectLockConfiguration>"
+    ),
+}
+
+
+@contextmanager
+def locked_s3(folder: Path) -> Iterator[Bucket]:
+    """As `s3`, with Object Lock. A proxy asks for the checksums, which SeaweedFS does not."""
+    with s3(folder) as bucket:
+        host = urlsplit(bucket.settings["endpoint"]).netloc
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(cadata=bucket.settings["ca_certificate"])
+
+        def ask(*request: Any) -> tuple[int, dict[str, str], bytes]:
+            with closing(HTTPSConnection(host, context=tls, timeout=120)) as session:
+                session.request(*request)
+                response = session.getresponse()
+                return response.status, dict(response.getheaders()), response.read()
+
+        class Proxy(_Handler):
+            def answer(self, content: bytes) -> tuple[int, dict[str, str], bytes]:
+                return ask(self.command, self.path, content or None, dict(self.headers))
+
+        options = access(Repository.model_validate({"s3": bucket.settings}))
+        for setting, text in _OBJECT_LOCK.items():
+            request = ("PUT", host, "/backups", f"{setting}=")
+            headers = signed_headers(options, request, text.encode(), time.time())
+            status, _, body = ask("PUT", f"/backups?{setting}=", text, headers)
+            assert status == 200, body
+        with _serving(Proxy, folder / "server.crt", folder / "server.key") as endpoint:
+            yield Bucket(bucket.settings | {"endpoint": endpoint}, bucket.process)
+
+
 @contextmanager
 def answering(
     folder: Path, status: int, body: str = "", *, address_as_name: bool = True
@@ -126,38 +215,20 @@ def answering(
     Without `address_as_name`, its certificate has the address as most authorities write it.
     """
 
-    class Handler(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
-        def do_GET(self) -> None:
-            self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body.encode())
-
-        do_PUT = do_DELETE = do_GET  # noqa: N815 - the names that the class looks for
-
-        def log_message(self, *_: object) -> None:
-            pass
+    class Handler(_Handler):
+        def answer(self, content: bytes) -> tuple[int, dict[str, str], bytes]:
+            return status, {}, body.encode()
 
     folder.mkdir()
     names = f"IP:{ADDRESS}" + (f",DNS:{ADDRESS}" if address_as_name else "")
     made = ("req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=s3")
     files = ("-keyout", str(folder / "key"), "-out", str(folder / "crt"))
     run(["openssl", *made, *files, "-addext", f"subjectAltName={names}"])
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(folder / "crt", folder / "key")
-    with ThreadingHTTPServer((ADDRESS, 0), Handler) as server:
-        server.socket = tls.wrap_socket(server.socket, server_side=True)
-        Thread(target=server.serve_forever).start()
-        try:
-            yield {
-                "bucket": "backups",
-                "endpoint": f"https://{ADDRESS}:{server.server_port}",
-                "key": "tests",
-                "secret": "of the tests",
-                "ca_certificate": (folder / "crt").read_text(),
-            }
-        finally:
-            server.shutdown()
+    with _serving(Handler, folder / "crt", folder / "key") as endpoint:
+        yield {
+            "bucket": "backups",
+            "endpoint": endpoint,
+            "key": "tests",
+            "secret": "of the tests",
+            "ca_certificate": (folder / "crt").read_text(),
+        }

@@ -6,6 +6,7 @@ on the user's computer too, where a lost stack has to be found without pgBackRes
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
 import json
@@ -230,6 +231,9 @@ def signed_headers(
     moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now))
     digest = hashlib.sha256(body).hexdigest()
     headers = {"host": host, "x-amz-content-sha256": digest, "x-amz-date": moment}
+    if method == "PUT":  # a bucket with Object Lock takes no upload without a checksum
+        checksum = hashlib.md5(body, usedforsecurity=False).digest()
+        headers = {"content-md5": base64.b64encode(checksum).decode(), **headers}
     if "s3-token" in options:
         headers["x-amz-security-token"] = options["s3-token"]
     lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
