@@ -10,7 +10,7 @@ import pytest
 
 from pgstead.waiting import wait
 from support.backups import backed_up, catalog, now
-from support.members import Members, eventually, members, processes, session_of
+from support.members import Members, eventually, mains, members, session_of
 from support.memory import beside_file, stack_in_memory
 from support.processes import those
 from support.stack import SMALL, Stack
@@ -47,12 +47,8 @@ def is_primary(servers: Members, machine: str) -> bool:
 def freeze_successor(stack: Stack, servers: Members, leader: str) -> tuple[str, psutil.Process]:
     """Power the leader off. Returns the elected member and its Patroni, after the proof."""
     patronis = {
-        machine: process
+        machine: psutil.Process(min(mains(stack, machine, "patroni")))
         for machine in servers.postgres.keys() - {leader}
-        for process in those(
-            processes(stack, machine).values(),
-            lambda process: "".join(process.cmdline()).endswith("patroni.yml"),
-        )
     }
 
     def guarded() -> tuple[str, psutil.Process] | None:
@@ -64,7 +60,7 @@ def freeze_successor(stack: Stack, servers: Members, leader: str) -> tuple[str, 
 
     with session_of(stack) as session:
         session.platform.power_off(leader, session.platform.power(leader).boot)
-    machine, guard = wait(guarded, deadline=120, what="a guard", interval=(0.002, 0.002))
+    machine, guard = wait(guarded, deadline=120, what="a guard", interval=(0.01, 0.01))
     eventually(lambda: guard.status() == psutil.STATUS_ZOMBIE, 60)
     return machine, patronis[machine]
 
