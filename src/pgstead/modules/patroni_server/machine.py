@@ -290,7 +290,8 @@ def _venv(venv: Venv, context: Context) -> Software:
 
 def _has_pre_promote(variables: PatroniServer, context: Context) -> bool:
     has_site = bool(context.other_site and context.other_site.stack_id)
-    return is_strict(variables.patroni) or has_site or is_logical(variables.postgres)
+    shares_timelines = has_site or context.backups is not None
+    return is_strict(variables.patroni) or shares_timelines or is_logical(variables.postgres)
 
 
 def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
