@@ -194,7 +194,10 @@ def locked_s3(folder: Path) -> Iterator[Bucket]:
 
         class Proxy(_Handler):
             def answer(self, content: bytes) -> tuple[int, dict[str, str], bytes]:
-                return ask(self.command, self.path, content or None, dict(self.headers))
+                answer = ask(self.command, self.path, content or None, dict(self.headers))
+                # With versioning, SeaweedFS shows a folder as an empty file. Amazon has no folders.
+                is_folder = self.command == "HEAD" and answer[1].get("Content-Length", "0") == "0"
+                return (404, {}, b"") if is_folder else answer
 
         options = access(Repository.model_validate({"s3": bucket.settings}))
         for setting, text in _OBJECT_LOCK.items():
