@@ -11,7 +11,8 @@ from pgstead.spec.parameters.known import kinds_of
 
 class _Risk(NamedTuple):
     name: str
-    value: str
+    value: str | None
+    """None stands for any value."""
     consequence: str
     only_synchronous: bool = False
 
@@ -41,6 +42,12 @@ _RISKS = (
         " and the leader fails",
         only_synchronous=True,
     ),
+    _Risk(
+        "synchronized_standby_slots",
+        None,
+        "a subscriber waits only for the slots that it names, and may skip rows in a failover",
+        only_synchronous=True,
+    ),
 )
 
 
@@ -49,5 +56,6 @@ def durability_warnings(parameters: Mapping[str, object], *, synchronous: bool) 
     for risk in _RISKS:
         if risk.name in parameters and (synchronous or not risk.only_synchronous):
             given = values.text(parameters[risk.name])
-            if any(values.same(kind, None, given, risk.value) for kind in kinds_of(risk.name)):
-                yield f"{risk.name} is {risk.value}: {risk.consequence}."
+            (kind,) = kinds_of(risk.name)
+            if risk.value is None or values.same(kind, None, given, risk.value):
+                yield f"{risk.name} is {risk.value or 'set'}: {risk.consequence}."
