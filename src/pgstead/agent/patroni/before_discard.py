@@ -18,7 +18,8 @@ import time
 from contextlib import closing, suppress
 from functools import partial
 
-from pgstead.agent.common.process import run_attached
+from pgstead.agent.common.pgdata import parse_controldata
+from pgstead.agent.common.process import run_attached, run_program
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import Etcd
@@ -128,6 +129,21 @@ def _keep(member: LocalMember, dsn: str, cause: str) -> None:
         print(f"{member.name}: {message}", file=sys.stderr, flush=True)
 
 
+def _is_still_diverged(member: LocalMember, dsn: str) -> bool:
+    """Before PostgreSQL 16, pg_rewind overlooks a timeline that has had no checkpoint yet.
+
+    It then finds nothing to do after a late promotion, and the server would never start again.
+    """
+    if os.path.exists(f"{member.data}/backup_label"):  # it was rewound
+        return False
+    done = run_program(
+        [f"{member.programs}/pg_controldata", member.data], {**os.environ, "LC_ALL": "C"}
+    )
+    timeline = int(parse_controldata(done.stdout).get("Min recovery ending loc's timeline", 0))
+    leader = _leaders_wal(member, dsn)
+    return bool(timeline and leader and not leader.shared(timeline))
+
+
 def _main(file: str, verb: str, *argv: str) -> int:
     with open(file, "rb") as stream:
         settings = json.load(stream)
@@ -141,9 +157,14 @@ def _main(file: str, verb: str, *argv: str) -> int:
         _keep(member, dsn, "a new copy")
         print("this method makes no copy, and leaves that to the next one", file=sys.stderr)
         return 1
-    if "--source-server" in argv:
-        _keep(member, argv[argv.index("--source-server") + 1], "a rewind")
-    return rewind_to_any_site(list(argv)) if settings["has_site"] else run_attached(argv)
+    dsn = argv[argv.index("--source-server") + 1] if "--source-server" in argv else ""
+    if dsn:
+        _keep(member, dsn, "a rewind")
+    code = rewind_to_any_site(list(argv)) if settings["has_site"] else run_attached(argv)
+    if dsn and code == 0 and _is_still_diverged(member, dsn):
+        print("pg_rewind has left the data on a timeline that the leader lacks", file=sys.stderr)
+        return 1
+    return code
 
 
 if __name__ == "__main__":
