@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Self, cast
@@ -16,6 +16,7 @@ from pydantic import AfterValidator
 
 from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.backups.server import Failure
+from pgstead.clusters import plan_checks
 from pgstead.clusters.backups import calls
 from pgstead.errors import StateError
 from pgstead.modules.backups.pgbackrest import access
@@ -30,6 +31,7 @@ from pgstead.timings.table import seconds
 
 if TYPE_CHECKING:
     from pgstead.clusters.servers import StackView
+    from pgstead.engine.plan import Plan
     from pgstead.engine.resource import Provider
     from pgstead.machine import Machine
     from pgstead.operations.session import Session
@@ -58,6 +60,11 @@ class Problem(Finding, metaclass=_OfFindings):
 
     def __new__(cls, words: str, about: str) -> Self:
         return cast("Self", super().__new__(cls, words, about))
+
+
+def check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> None:
+    del recreate
+    plan_checks.check_renewed(session.live_groups, plan)
 
 
 def providers(session: Session) -> Mapping[str, Provider]:

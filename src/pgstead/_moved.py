@@ -264,6 +264,7 @@ NAMES = {
         " STALLED=STALLED_BACKUP",
     },
     "modules.backups.pgbackrest": {"_compat": "reading"},
+    "operations.backups.etcd_restore": {"clusters.patroni.stale_keys": "NAMESPACE"},
     "operations.addresses": {"operations.session.addresses": "settle"},
     "operations.backup": {
         "clusters.backups.catalog": "MANY LATE LONGEST Verified Backups targets everything servers"
@@ -299,9 +300,9 @@ NAMES = {
         "operations.drill": "EVENTS DEEDS=ACTIONS NAMED=APPLICATION make=_setup scene=_cluster"
     },
     "operations.platforms": {
-        "_compat": "providers",
+        "_compat": "providers check_renewed",
         "operations.destroy": "removers=_providers Inside=_Inside",
-        "operations.plan": "leaders check_renewed=_check_renewed",
+        "operations.plan": "leaders",
     },
     "operations.sentinel": {
         "_compat": "machines=sentinel_machines new_platform standing_still",

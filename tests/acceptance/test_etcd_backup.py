@@ -129,20 +129,6 @@ def test_passwords_of_now_hold_after_a_snapshot_from_before(stack: Stack) -> Non
 
 
 @pytest.mark.guards_data
-def test_another_stacks_patroni_meets_no_leader_of_former_times(stack: Stack) -> None:
-    client = members(stack).etcd
-    put(client, "/service/other/initialize", "123")
-    put(client, "/service/other/leader", "one")
-    stack.run("backup", str(stack.file))
-    said = restore(stack, "--latest", code=1)
-    assert "the Patroni cluster /service/other/ runs on etcd cluster keys" in said
-    client.delete_key("/service/other/leader")
-    restore(stack, "--latest")
-    found = members(stack).etcd.range("/service/")
-    assert [one.key for one in found] == ["/service/other/initialize"]
-
-
-@pytest.mark.guards_data
 def test_a_damaged_snapshot_is_told_before_anything_stops(stack: Stack) -> None:
     stack.run("backup", str(stack.file))
     newest = max((stack.root / "backups/keys/etcd").iterdir())
@@ -232,6 +218,20 @@ def lose(stack: Stack, machine: str) -> None:
     kill(stack, machine)
     shutil.rmtree(folder, ignore_errors=True)
     assert not folder.exists()
+
+
+@pytest.mark.guards_data
+def test_another_stacks_patroni_meets_no_leader_of_former_times(stack: Stack) -> None:
+    client = members(stack).etcd
+    put(client, "/service/other/initialize", "123")
+    put(client, "/service/other/leader", "one")
+    stack.run("backup", str(stack.file))
+    said = restore(stack, "--latest", code=1)
+    assert "the Patroni cluster /service/other/ runs on etcd cluster keys" in said
+    client.delete_key("/service/other/leader")
+    assert "forget who led" not in restore(stack, "--latest")  # that came before etcd was opened
+    found = members(stack).etcd.range("/service/")
+    assert [one.key for one in found] == ["/service/other/initialize"]
 
 
 @pytest.mark.exhaustive

@@ -4,6 +4,7 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from shutil import rmtree
 
@@ -88,7 +89,8 @@ def test_an_up_that_was_killed_before_it_restarted_patroni_is_continued(stack: S
     with writing(stack.dsn()) as ledger:
         lose(stack, *ETCD)
         words = ("up", str(stack.file), "--yes", "--recreate", f"etcd.{stack.name}")
-        stack.run(*words, code=-signal.SIGKILL, program=killer.before_new_logins)
+        program = partial(killer.at_call, "pgstead.clusters.patroni.steps.log_in_again")
+        stack.run(*words, code=-signal.SIGKILL, program=program)
         restarts = stack.plan()[f"patroni.{stack.name}"]
         assert restarts["action"] == "update"
         assert "restart each Patroni" in restarts["reasons"][-1]

@@ -21,9 +21,9 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 from pgstead import cli
-from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.engine import apply
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
@@ -152,10 +152,10 @@ def once() -> None:
     cli.main()
 
 
-def before_new_logins() -> None:
-    """Run the command of `sys.argv` until it would restart Patroni for a new etcd."""
-    patroni_steps.log_in_again = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
-    cli.main()
+def at_call(function: str) -> None:
+    """The command, which dies when it calls the function with that dotted name."""
+    with patch(function, lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)):
+        cli.main()
 
 
 def halfway() -> None:

@@ -337,14 +337,24 @@ class Stack:
             return accepted(switchover.switchover(self.file, to, accept=yes))
 
     @public
-    def failover(self, to: str | None = None, *, accept_loss: bool = False) -> FailedOver:
+    def failover(
+        self, to: str | None = None, *, accept_loss: bool = False, replay: bool = True
+    ) -> FailedOver:
         """Promote a standby of a cluster without a leader, by default the one with most WAL."""
 
         def show(planned: failover.FailoverPlan) -> None:
             warn(planned.at_risk)
 
         return accepted(
-            failover.failover(self.file, to, accept_loss=accept_loss, show=show, accept=yes)
+            failover.failover(
+                self.file,
+                to,
+                accept_loss=accept_loss,
+                show=show,
+                accept=yes,
+                replay=replay,
+                say=say,
+            )
         )
 
     @public

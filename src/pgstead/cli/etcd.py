@@ -65,8 +65,8 @@ def recover(
 ) -> None:
     """Get etcd's quorum back after most of its members are lost for good.
 
-    A member that still has its data goes on alone, with its keys and users. Then `up` adds the
-    others again.
+    The member with the newest data goes on alone. PostgreSQL gets a leader if that provably loses
+    nothing. Then `up` adds the other members again.
     """
     from pgstead.operations.etcd_recovery import recover as run  # noqa: PLC0415 - start-up time
 
@@ -86,10 +86,13 @@ def recover(
     elif done is None:
         out().print("Nothing was changed.")
     else:
-        out().print(
-            f"{done.survivor} serves alone. If PostgreSQL has no leader, run `pgstead failover"
-            f" {file}`. Then `pgstead up {file}` adds the other members."
-        )
+        out().print(f"{done.survivor} serves alone.")
+        for scope in done.leaderless:
+            out().print(
+                f"{scope} has no leader, since its members may lack acknowledged commits. Run"
+                f" `pgstead failover {file}` next, which shows what may be lost."
+            )
+        out().print(f"`pgstead up {file}` then adds the other members.")
 
 
 @commands.command()

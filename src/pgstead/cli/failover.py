@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, telling
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, telling
 from pgstead.errors import Refused
 
 if TYPE_CHECKING:
@@ -30,13 +30,17 @@ def failover(
         bool,
         typer.Option("--accept-loss", help="Promote even if acknowledged commits may be lost."),
     ] = False,
+    no_replay: Annotated[
+        bool,
+        typer.Option("--no-replay", help="Do not first replay WAL that only the archive has."),
+    ] = False,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> None:
     """Promote a standby when the cluster has no leader.
 
     It shows where each member's WAL ends and what may be lost, and chooses the standby with most
-    WAL. For a leader that runs, use switchover.
+    WAL. If the archive has more, that is replayed first. For a leader that runs, use switchover.
     """
     from pgstead.operations.failover import failover as run  # noqa: PLC0415 - start-up time
 
@@ -53,7 +57,15 @@ def failover(
 
     try:
         with telling():
-            done = run(file, to, accept_loss=accept_loss, show=show, accept=accept)
+            done = run(
+                file,
+                to,
+                accept_loss=accept_loss,
+                show=show,
+                accept=accept,
+                replay=not no_replay,
+                say=say,
+            )
     except Refused:
         if shown and form is Format.JSON:
             print_json(_document(shown[0], None))
@@ -75,12 +87,15 @@ def _document(plan: FailoverPlan, seconds: float | None) -> dict[str, object]:
 
 
 def _lines(plan: FailoverPlan) -> list[str]:
-    width = max(len("member"), *(len(position.member) for position in plan.positions))
+    positions = [*plan.positions, *filter(None, [plan.archive])]
+    width = max(len("member"), *(len(position.member) for position in positions))
     rows = [("member", "timeline", "end of WAL", "")]
-    rows += [(p.member, str(p.timeline or "-"), p.lsn or "-", p.note) for p in plan.positions]
+    rows += [(p.member, str(p.timeline or "-"), p.lsn or "-", p.note) for p in positions]
     table = [
         f"{name:{width}}  {line:8}  {lsn:12}  {note}".rstrip() for name, line, lsn, note in rows
     ]
     if not plan.at_risk:
         return [*table, f"{plan.candidate} has every acknowledged commit."]
+    if plan.replay:
+        table.append(f"{plan.replay[0].upper()}{plan.replay[1:]}.")
     return [*table, "What may be lost:", *(f"- {risk}" for risk in plan.at_risk)]

@@ -8,29 +8,15 @@ from functools import reduce
 from pgstead.agent.alerts.problems import how_to_drop
 from pgstead.clusters.etcd.membership import growth_refused
 from pgstead.clusters.etcd.view import look
-from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, status_of
+from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.postgres.content import locale_key
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import Refused
-from pgstead.parallel import together
-
-RUNNING = "running"
 
 
-def check_renewed(groups: Groups, plan: Plan, recreate: Collection[str]) -> None:
-    """Raise `Refused` if a Patroni cluster could come back with the wrong leader.
-
-    This may happen when the etcd cluster that holds its keys starts over. Patroni writes the
-    keys again by itself: the leader takes the lock, and restores the cluster's identity and the
-    dynamic configuration that it knows. A member that lacks the latest transactions must not
-    take the lock. A Patroni that knew its cluster before asks every member that it knew, and
-    gives way to a primary, or to a standby that is ahead. One that was started since then knows
-    no other member.
-
-    A cluster named in `recreate` (`patroni.<scope>`) is allowed, if all of its members have
-    data: a member without data would start a cluster of its own.
-    """
+def check_renewed(groups: Groups, plan: Plan) -> None:
+    """Raise `Refused` if a Patroni member without data would meet an etcd that starts over."""
     absent = {change.address for change in plan.pending if change.action is Action.CREATE}
     for scope in _scopes(groups, {recorded.address for recorded in plan.renewed}):
         new = [name for name in scope.members if f"machine.{name}" in absent]
@@ -40,15 +26,6 @@ def check_renewed(groups: Groups, plan: Plan, recreate: Collection[str]) -> None
                 " could start a cluster of their own",
                 hint="take them out of the stack file, run the command, put them back, and run"
                 " `up` again",
-            )
-        answers = together(status_of, scope.members) if scope.address not in recreate else {}
-        silent = [name for name, status in answers.items() if not status or status.state != RUNNING]
-        if silent:
-            raise Refused(
-                f"{scope.address} could lose its latest transactions: etcd is empty, so the"
-                " member that starts first may become the leader, and these do not run:"
-                f" {', '.join(silent)}",
-                hint=f"to accept that: --recreate {scope.address}",
             )
 
 

@@ -2,27 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import partial, reduce
 from pathlib import Path
 
+from pgstead import agent
+from pgstead.clusters.etcd import quarantine
 from pgstead.clusters.etcd.membership import quorum
 from pgstead.clusters.etcd.view import look
-from pgstead.clusters.groups import EtcdCluster
+from pgstead.clusters.groups import EtcdCluster, PatroniScope
+from pgstead.clusters.patroni.stale_keys import (
+    delete_stale_keys,
+    patroni_prefixes,
+    read_first_holder,
+)
 from pgstead.engine.resource import Data, Observed, Step, Steps, Unknown
 from pgstead.errors import Refused
-from pgstead.modules.etcd_server.machine import CONFIGURATION
+from pgstead.machine import path
+from pgstead.membership import administrator
+from pgstead.modules.etcd_server.machine import DATA
+from pgstead.operations.etcd_recreation import scopes_with_data
+from pgstead.operations.failover import lead_again
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import Session, open_session
+from pgstead.reach.base import as_user
 from pgstead.waiting import wait
 
 _COMMAND = "etcd recover"
-
-_ALONE = "\nforce-new-cluster: true\n"
-"""With it, etcd starts with its keys and users, and drops all other members."""
 
 _SERVES_SECONDS = 120.0
 
@@ -32,12 +41,14 @@ class Recovery:
     """The `cluster` goes on with the machine `survivor` alone.
 
     The `lost` machines have no data. That of the `others` is put aside, so that they join anew.
+    The Patroni clusters that are `leaderless` afterwards wait for `pgstead failover`.
     """
 
     cluster: str
     survivor: str
     lost: tuple[str, ...]
     others: tuple[str, ...]
+    leaderless: tuple[str, ...] = ()
 
 
 def recover(
@@ -47,32 +58,51 @@ def recover(
     say: Callable[[str], None],
     tell: Tell = nobody,
 ) -> Recovery | None:
-    """Restart one member as a cluster of its own; None if the user declined.
+    """Restart the newest member as a cluster of its own; None if the user declined.
 
     Raises `Refused` unless so many members are known to be gone that the others have no quorum.
     """
     with open_session(file, command=_COMMAND) as session:
         session.use_running()
         clusters = session.groups.etcd
-        planned = plan_recovery(clusters, session.observe())
+        observed, unfinished = session.observe(), session.journal.recovering_etcd
+        lost = {m.name for m in session.machines if observed.get(f"machine.{m.name}") is None}
+        if (earlier := unfinished.load()) and earlier.survivor in lost:
+            unfinished.clear()
+        planned = plan_recovery(clusters, observed, partial(_committed_index, session))
         require_no_quorum(clusters[planned.cluster], planned.survivor)
         if not accept(planned):
             return None
+        cluster, leaderless = clusters[planned.cluster], list[str]()
+        scopes = scopes_with_data(session, {cluster.name}, lost)
+
+        def compare(scope: PatroniScope) -> None:
+            if not lead_again(session, scope, lost):
+                leaderless.append(scope.name)
+
+        def steps() -> Steps:
+            yield from _etcd_steps(session, cluster, planned, scopes)
+            for scope in scopes:
+                title = f"compare the members of Patroni cluster {scope.name}"
+                yield Step(title, partial(compare, scope))
+
         run_steps(
             session,
             _COMMAND,
-            clusters[planned.cluster].address,
-            _steps(session, clusters[planned.cluster], planned),
+            cluster.address,
+            steps(),
             say=say,
             message=f"interrupted: etcd cluster {planned.cluster} may have no quorum yet",
             hint=f"run `pgstead {_COMMAND} {file}` again",
             tell=tell,
         )
-        return planned
+        return replace(planned, leaderless=tuple(leaderless))
 
 
 def plan_recovery(
-    clusters: Mapping[str, EtcdCluster], observed: Mapping[str, Observed]
+    clusters: Mapping[str, EtcdCluster],
+    observed: Mapping[str, Observed],
+    committed: Callable[[str], int],
 ) -> Recovery:
     """A member that is only out of reach could come back, and form a second cluster with others."""
     for cluster in clusters.values():
@@ -88,6 +118,8 @@ def plan_recovery(
             hint = f"`pgstead up --recreate {cluster.address}` starts it anew"
             raise Refused(f"no member of etcd cluster {cluster.name} has data", hint=hint)
         if len(left) < quorum(len(seen)):
+            if left[1:]:
+                left.sort(key=committed, reverse=True)
             return Recovery(cluster.name, left[0], lost, tuple(left[1:]))
     raise Refused(
         "no etcd cluster of this stack has lost most of its members",
@@ -105,29 +137,50 @@ def require_no_quorum(cluster: EtcdCluster, survivor: str) -> None:
             raise Refused(f"etcd cluster {cluster.name} has its quorum", hint=hint)
 
 
-def _steps(session: Session, cluster: EtcdCluster, planned: Recovery) -> Steps:
-    for machine in planned.others:
-        recorded = session.state.recorded()[f"machine.{machine}"]
-        yield from session.platform.delete(recorded, data=Data.ASIDE)
-    title = f"restart {planned.survivor} as the only member of etcd cluster {cluster.name}"
-    yield Step(title, partial(_restart_alone, session, cluster, planned.survivor))
+def _committed_index(session: Session, machine: str) -> int:
+    argv = as_user("etcd", agent.command("etcd/raft_log.py", path(DATA)))
+    done = session.platform.reach(machine).run(argv, timeout=300)
+    return int(done.check(f"cannot read the raft log of {machine}", lines=1).stdout)
 
 
-def _restart_alone(session: Session, cluster: EtcdCluster, machine: str) -> None:
-    """The setting must not stay: at a later start, it would drop the new members too."""
-    reach, member = session.platform.reach(machine), cluster.members[machine]
-    (file,) = (f for f in session.machine(machine).software.files if f.path == CONFIGURATION)
-    usual = (reach.read(CONFIGURATION) or "").replace(_ALONE, "")
-    health = partial(cluster.client().health, member.address, member.client_port)
+def _etcd_steps(
+    session: Session, cluster: EtcdCluster, planned: Recovery, scopes: Sequence[PatroniScope]
+) -> Steps:
+    machine, unfinished = planned.survivor, session.journal.recovering_etcd
+    alone = reduce(EtcdCluster.without, (*planned.lost, *planned.others), cluster)
+    # Its keys are current if an earlier run has come that far.
+    if not alone.client().health(*alone.places[machine]).serves:
+        yield Step("note what is about to be done", partial(unfinished.write, planned))
+        for other in planned.others:
+            recorded = session.state.recorded()[f"machine.{other}"]
+            yield from session.platform.delete(recorded, data=Data.ASIDE)
+        title = f"restart {machine} as the only member of etcd cluster {cluster.name}"
+        yield Step(title, partial(_restart_alone, session, alone, scopes))
+    yield Step("note that etcd serves", unfinished.clear)
+
+
+def _restart_alone(session: Session, alone: EtcdCluster, scopes: Sequence[PatroniScope]) -> None:
+    (machine,) = alone.members
     stop_servers(session, machine, "etcd")
-    try:
-        reach.push(replace(file, content=usual + _ALONE))
-        start_servers(session, machine, "etcd")
-        wait(
-            lambda: health().serves,
-            deadline=_SERVES_SECONDS,
-            what=f"{machine} to serve",
-            error=lambda: health().reason,
-        )
-    finally:
-        reach.push(replace(file, content=usual))
+    closed = quarantine.impose(session.platform, session.groups, alone, alone=True)
+    _start(session, closed, machine)
+    client, prefixes = closed.client(), {scope.prefix for scope in scopes}
+    if scopes or administrator(alone.access):  # else it may have no gateway
+        for prefix in prefixes | patroni_prefixes(client).keys():
+            delete_stale_keys(client, prefix)
+        for scope in scopes:
+            client.put(f"{scope.prefix}leader", read_first_holder(scope))
+    stop_servers(session, machine, "etcd")
+    quarantine.lift(session.platform, session.groups, alone)
+    _start(session, alone, machine)
+
+
+def _start(session: Session, cluster: EtcdCluster, machine: str) -> None:
+    start_servers(session, machine, "etcd")
+    health = partial(cluster.client().health, *cluster.places[machine])
+    wait(
+        lambda: health().serves,
+        deadline=_SERVES_SECONDS,
+        what=f"{machine} to serve",
+        error=lambda: health().reason,
+    )

@@ -26,7 +26,8 @@ from pgstead.errors import Refused
 if TYPE_CHECKING:
     from pgstead.drills.faults.repair import Repairs
     from pgstead.engine.state.store import State
-    from pgstead.operations.backups import etcd_restore, restore_plan
+    from pgstead.operations import etcd_recovery
+    from pgstead.operations.backups import archive_replay, etcd_restore, restore_plan
     from pgstead.operations.imports import record as import_record
     from pgstead.operations.upgrades import members
 
@@ -73,6 +74,20 @@ KINDS = {
         ended_by=("etcd restore",),
         message="a restore of etcd in {stack} was interrupted",
         hint="`pgstead etcd restore {file}` finishes it",
+    ),
+    "etcd-recovery": Kind(
+        "a recovery of etcd",
+        "pgstead.operations.etcd_recovery:Recovery",
+        ended_by=("etcd recover",),
+        message="a recovery of etcd in {stack} was interrupted",
+        hint="`pgstead etcd recover {file}` finishes it",
+    ),
+    "replay": Kind(
+        "a replay of the archive",
+        "pgstead.operations.backups.archive_replay:Replaying",
+        ended_by=("failover",),
+        message="a failover of {stack} was interrupted while it restored a member",
+        hint="`pgstead failover {file}` finishes it",
     ),
     "restore": Kind(
         "a restore",
@@ -238,6 +253,16 @@ class Journal:
     def restoring_etcd(self) -> Work[etcd_restore.Restoring]:
         """The goal of a restore of etcd, until it is done."""
         return self._work("etcd-restore")
+
+    @property
+    def recovering_etcd(self) -> Work[etcd_recovery.Recovery]:
+        """A recovery of etcd's quorum, until its stale keys are gone."""
+        return self._work("etcd-recovery")
+
+    @property
+    def replaying(self) -> Work[archive_replay.Replaying]:
+        """The restore of the member that a failover is to promote."""
+        return self._work("replay")
 
     @property
     def upgrading(self) -> Work[members.Upgrading]:

@@ -89,7 +89,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
             _check_software(session, made)
         check_by_trial(session, made)
     if made.renewed:
-        _check_renewed(session, made, recreate)
+        plan_checks.check_renewed(session.live_groups, made)
     plan_checks.check_joining(session.live_groups, made)
     if made.pending and concerns_backups(session):
         from pgstead.operations.backups import repository_change  # noqa: PLC0415 - start-up time
@@ -196,11 +196,6 @@ def _check_rollback(session: Session, plan: Plan) -> None:
 def leaders(session: Session) -> frozenset[str]:
     """The addresses of the current leaders' machines, which are changed last."""
     return health.leaders(session.live_machines)
-
-
-def _check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> None:
-    """Raise `Refused` if data could be lost because a cluster starts from nothing."""
-    plan_checks.check_renewed(session.live_groups, plan, recreate)
 
 
 def footprint(session: Session) -> Footprint | None:

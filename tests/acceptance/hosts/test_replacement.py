@@ -5,7 +5,6 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from pgstead.waiting import wait
 from support.hosts.lab import Host, Lab
 from support.hosts.stacks import editing, host_of, hosts_of, leader_and_host, platform
 from support.ledger import writing
@@ -51,12 +50,8 @@ def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stac
     replace(lab, stack, lost, spare)
 
     assert "pgstead etcd recover" in stack.run("failover", "--yes", code=1).stderr
-    stack.run("etcd", "recover", "--yes")
-    wait(
-        lambda: "--accept-loss" in stack.run("failover", "--yes", code=1).stderr,
-        deadline=120,
-        what="the member that is left to be in etcd again",
-    )
+    assert "has no leader" in stack.run("etcd", "recover", "--yes").stdout
+    assert "--accept-loss" in stack.run("failover", "--yes", code=1).stderr
     stack.run("failover", "--yes", "--accept-loss")
     stack.up()
     stack.becomes_whole(300)

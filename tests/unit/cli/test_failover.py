@@ -11,13 +11,18 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
+from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.agent.backups.timelines import Archived, TakenBackup, Timeline
+from pgstead.agent.daemon.keys import RECOVERY
+from pgstead.agent.failover.succession import awaited_members, nominee
 from pgstead.cli.app import app
+from pgstead.clusters.backups.archive_end import Archive, Archives
 from pgstead.clusters.patroni.succession import Succession
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
 from pgstead.operations import failover
-from pgstead.operations.failover import plan_failover
+from pgstead.operations.failover import lossless_candidate, plan_failover, with_archives
 from pgstead.operations.up import up
-from support.agent_views import TERM, config, stored, sync, unfit
+from support.agent_views import TERM, config, stored, unfit
 from support.asking import ASKING
 from support.successions import succession, wal
 
@@ -44,12 +49,6 @@ MAY_HAVE = "a or c may have acknowledged commits that b lacks"
             None,
             "b",
             ["replication is not strictly synchronous"],
-        ),
-        (
-            succession("ab", sync("", of="b"), config(synchronous_mode="on", slots={"s": 1}), b=9),
-            None,
-            "b",
-            ["it cannot be proved that b has every acknowledged commit"],
         ),
     ],
 )
@@ -93,6 +92,58 @@ def test_what_no_option_overrides(
 ) -> None:
     with pytest.raises(error, match=message):
         plan_failover(seen, to)
+
+
+def archived(*segments: int, fork: int = 0, has_backup: bool = True) -> Archives:
+    """Those segments are on timeline 3 if that began at a `fork`. ALONE's WAL ends with the 0th."""
+    rows = tuple(Archived(number << 24, (number + 1) << 24) for number in segments)
+    lines = [Timeline(1, 0, archived=rows)]
+    if fork:
+        lines = [Timeline(1, 0), Timeline(3, 5, {1: fork}, archived=rows)]
+    backups = (TakenBackup("full", "full", 1, 2, 0, 0, 1, 100),) * has_backup
+    return Archives((Archive("", "7", 2**24, backups, tuple(lines), lines[-1]),))
+
+
+@pytest.mark.parametrize(
+    ("archives", "replay", "risk"),
+    [
+        (archived(0), "", MAY_HAVE),
+        (archived(0, 1), "16 MB more WAL than b, which b replays first", MAY_HAVE),
+        (archived(1, fork=2**24 + 8), "a newer timeline than b, which b replays first", MAY_HAVE),
+        (archived(0, fork=200), "so b is first restored to its end", MAY_HAVE),
+        (archived(0, fork=200, has_backup=False), "", "neither b nor a backup leads to its end"),
+        (archived(0, 2), "", "neither b nor a backup leads to its end"),
+        (Archives(unreadable=("it hangs",)), "", "may have more, but cannot be read: it hangs"),
+    ],
+)
+def test_the_archive_counts_as_a_survivor(archives: Archives, replay: str, risk: str) -> None:
+    plan = with_archives(plan_failover(ALONE, None), ALONE, archives, replay=True)
+    assert replay in plan.replay if replay else not plan.replay
+    assert risk in plan.at_risk[-1]
+    if replay:
+        plan = with_archives(plan_failover(ALONE, None), ALONE, archives, replay=False)
+        assert not plan.replay
+        assert plan.at_risk[-1].endswith("which is not replayed")
+    proved = with_archives(plan_failover(PROVED, None), PROVED, archives, replay=True)
+    assert (proved.archive, proved.replay, proved.at_risk) == (plan.archive, "", ())
+
+
+@pytest.mark.parametrize(
+    ("strict", "reports", "candidate"),
+    [
+        (True, {"a": 9}, ""),
+        (True, {"a": 1, "c": 9}, "c"),
+        (False, {"a": 1, "c": 9}, ""),
+        (False, {"a": 1, "b": 1, "c": 9}, "c"),
+    ],
+)
+def test_whom_a_recovery_promotes(*, strict: bool, reports: Any, candidate: str) -> None:
+    held = {"leader": stored(RECOVERY), "sync": None}
+    seen = succession("abc", held, config(synchronous_mode_strict=strict), **reports)
+    assert lossless_candidate(seen) == candidate
+    assert not nominee(seen.view, seen.roster, seen.reports)
+    (problem,) = waiting_problems(awaited_members(seen.view, seen.roster, seen.reports), "FILE")
+    assert "a recovery has yet to compare the members" in problem
 
 
 @dataclass
@@ -169,7 +220,7 @@ def test_the_guard_still_checks_a_promotion_that_is_proved(cluster: Cluster) -> 
     cluster.readings = [PROVED]
     done = cluster.run("--yes", "--accept-loss", "--format", "json")
     document = json.loads(done.stdout)
-    assert document.keys() == {"to", "positions", "at_risk", "seconds"}
+    assert document.keys() == {"to", "positions", "at_risk", "archive", "replay", "seconds"}
     assert (document["to"], document["at_risk"]) == ("b", [])
     assert document["positions"][2] == {"member": "c", "timeline": 1, "lsn": "0/800000", "note": ""}
     assert "b has every acknowledged commit." in done.stderr

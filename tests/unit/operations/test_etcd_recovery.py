@@ -8,6 +8,9 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.daemon.keys import RECOVERY
+from pgstead.clients.patroni import NodeStatus
+from pgstead.clusters.patroni.stale_keys import first_holder
 from pgstead.engine.resource import Unknown
 from pgstead.errors import Refused
 from pgstead.operations import etcd_recovery
@@ -16,16 +19,29 @@ from pgstead.operations.etcd_recovery import Recovery, plan_recovery
 SEEN: dict[str, Any] = {"+": {}, "-": None, "?": Unknown("its host is off", down=True)}
 
 
-def planned(members: str) -> Recovery:
+def planned(members: str, newest: str = "") -> Recovery:
     """Each member has its data (+), has lost it (-), or cannot be reached (?)."""
     seen = dict(zip("abcde", members, strict=False))
     cluster: Any = SimpleNamespace(name="shop", address="etcd.shop", members=seen)
-    return plan_recovery({"shop": cluster}, {f"machine.{n}": SEEN[s] for n, s in seen.items()})
+    observed = {f"machine.{name}": SEEN[sign] for name, sign in seen.items()}
+    return plan_recovery({"shop": cluster}, observed, lambda name: int(name == newest))
 
 
-def test_one_member_goes_on_and_others_with_data_join_anew() -> None:
+def test_the_newest_member_goes_on_and_others_with_data_join_anew() -> None:
     assert planned("-+-") == Recovery("shop", "b", ("a", "c"), ())
     assert planned("--+-+") == Recovery("shop", "c", ("a", "b", "d"), ("e",))
+    assert planned("--+-+", newest="e") == Recovery("shop", "e", ("a", "b", "d"), ("c",))
+
+
+def test_a_primary_keeps_the_leader_key_only_if_nobody_can_have_replaced_it() -> None:
+    def node(role: str, timeline: int = 1, *, failsafe: bool = False) -> NodeStatus:
+        return NodeStatus("running", role, "4.1.5", timeline, failsafe=failsafe)
+
+    assert first_holder({"a": node("primary"), "b": node("replica")}) == "a"
+    assert first_holder({"a": node("primary", failsafe=True), "b": None}) == "a"
+    for other in (None, node("replica", 2), node("primary")):
+        assert first_holder({"a": node("primary"), "b": other}) == RECOVERY
+    assert first_holder({"a": node("replica"), "b": node("replica")}) == RECOVERY
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,8 @@ def test_the_restarts_are_pending_so_that_up_asks(
     ):
         assert etcd_recreation.with_restarts(session, plan) == plan
         session.journal.entry("new-etcd").write(["etcd.shop"])
+        assert etcd_recreation.with_restarts(session, plan) == plan  # it has no data yet
+        monkeypatch.setattr(etcd_recreation, "was_made", lambda _: True)
         (change,) = etcd_recreation.with_restarts(session, plan).pending
     own, added = change.reasons
     assert own == "its own reason"

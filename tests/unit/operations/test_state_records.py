@@ -75,7 +75,7 @@ def test_the_records_of_every_release_open_whole(file: Path) -> None:
     with open_session(file) as session:
         session.client_folder.mkdir(exist_ok=True)
         for release, name, content in RELEASED:
-            if release == "0.3.0":
+            if release != "0.2.0":
                 session.state.note(name, content)
             else:
                 assert name in NAMES

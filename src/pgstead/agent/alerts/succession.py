@@ -9,6 +9,7 @@ from pgstead.agent.alerts.finding import TAKEOVER, Finding
 from pgstead.agent.alerts.news import LEADERLESS, SUCCESSION
 from pgstead.agent.alerts.problems import NO_LEADER
 from pgstead.agent.daemon.etcd import Etcd
+from pgstead.agent.daemon.keys import RECOVERY
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import Roster, addresses_of, awaited_words
@@ -26,10 +27,9 @@ def leaderless_problem(without_watchdog: Sequence[str], words: str = NO_LEADER) 
 def waiting_problems(awaited: Sequence[str], file: object) -> list[Finding]:
     """For whom the cluster waits, and the two ways on; nothing if it waits for nobody."""
     text = f"no member can be promoted: {awaited_words(awaited)}"
-    hint = (
-        f"bring {awaited[0] if len(awaited) == 1 else 'them'} back, or run"
-        f" `pgstead failover {file}`, which shows what may be lost"
-    )
+    hint = f"run `pgstead failover {file}`, which shows what may be lost"
+    if RECOVERY not in awaited:
+        hint = f"bring {awaited[0] if len(awaited) == 1 else 'them'} back, or {hint}"
     return [Finding(text, SUCCESSION, hint)] if awaited else []
 
 

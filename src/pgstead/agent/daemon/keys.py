@@ -3,6 +3,9 @@
 LEADING_ROLES = ("primary", "master", "standby_leader")
 """Patroni's roles of a member that leads. One that has only the leader key is still a `replica`."""
 
+RECOVERY = "pgstead recovery"
+"""In Patroni's leader key, without a lease: nobody leads until the survivors were compared."""
+
 AGENT_KEYS = "pgstead/"
 
 PRESENCE_KEYS = f"{AGENT_KEYS}agents/"

@@ -17,6 +17,7 @@ from pgstead.agent.daemon.keys import (
     HOLD_KEY,
     LAST_LEADER_KEY,
     PRESENCE_KEYS,
+    RECOVERY,
     VOTE_KEYS,
 )
 from pgstead.agent.failover.cluster import (
@@ -92,6 +93,11 @@ class EtcdView:
     def leader(self) -> str:
         """The member in the leader key; it may not be promoted yet."""
         return self.cluster.leader.member if self.cluster.leader else ""
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether no member may lead before `pgstead failover` has compared them."""
+        return "leader" in self.keys and self.keys["leader"].value == RECOVERY
 
     @property
     def address(self) -> str:

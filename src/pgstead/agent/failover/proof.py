@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from pgstead.agent.common.wal import WalEnd
+from pgstead.agent.daemon.keys import RECOVERY
 from pgstead.agent.failover.cluster import Mode, Sync
 from pgstead.agent.failover.observation import EtcdView
 
@@ -188,4 +189,6 @@ def addresses_of(view: EtcdView, roster: Roster) -> dict[str, str]:
 
 def awaited_words(members: Sequence[str]) -> str:
     """Why the cluster has no leader, for `status`, events and alerts."""
+    if RECOVERY in members:
+        return "a recovery has yet to compare the members"
     return f"{' or '.join(members)} may have acknowledged commits that the other members lack"

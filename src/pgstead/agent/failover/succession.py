@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from pgstead.agent.common.wal import WalEnd
-from pgstead.agent.daemon.keys import LAST_LEADER_KEY
+from pgstead.agent.daemon.keys import LAST_LEADER_KEY, RECOVERY
 from pgstead.agent.failover.cluster import Mode, stored_json
 from pgstead.agent.failover.observation import EtcdView, LastLeader
 from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove, without_lone_stray
@@ -103,6 +103,8 @@ def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalRep
 
 def lacks_leader(view: EtcdView) -> bool:
     """Whether a strict cluster needs a promotion. The holder of the leader key may wait for it."""
+    if view.is_recovering:
+        return True
     holder = view.members.get(view.leader)
     return view.cluster.is_strict and not view.cluster.paused and not (holder and holder.primary)
 
@@ -115,6 +117,8 @@ def awaited_members(
     A guard that waits knows best: it may not reach a member that answers here. Otherwise, a holder
     of the leader key that does not answer may lead, or will lose the key.
     """
+    if view.is_recovering:
+        return (RECOVERY,)
     if not lacks_leader(view) or any(report.primary for report in reports.values()):
         return ()
     if view.guard_awaits or not reports or (view.leader and view.leader not in reports):

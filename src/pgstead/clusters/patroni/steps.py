@@ -93,15 +93,12 @@ def wait_ready(scope: PatroniScope, *, attempts: Attempts, words: Callable[[], s
     )
 
 
-def log_in_again(platform: Platform, scope: PatroniScope) -> None:
+def log_in_again(platform: Platform, scope: PatroniScope, *, has_leader: bool) -> None:
     """Restart each Patroni that cannot use an etcd that lost its data; the leader's comes first.
 
     etcd 3.5 answers an old login only when its log is as long as the former one was (`indexWaiter`
     in its auth/simple_token.go), and Patroni makes a new one only when etcd refuses the old.
-    Meanwhile nobody else can take the leader's lock: the other members wait as well.
-
-    If all answer as standbys, the one with the most WAL comes first, and its PostgreSQL is
-    restarted too: beside a running standby, Patroni refuses to start with an empty etcd.
+    Nor does Patroni use an etcd whose raft term is lower than one that it has seen.
     """
     first = {name: one.dcs_last_seen for name, one in _answers(scope).items()}
     stuck = set(first)
@@ -115,26 +112,11 @@ def log_in_again(platform: Platform, scope: PatroniScope) -> None:
         what = "Patroni to use the new etcd"
         wait(none_stuck, deadline=_LOST_ROUNDS * _round(scope), what=what, interval=(0.25, 1.0))
     answers = _answers(scope)
-    order = _fittest_first(answers)
-    is_leaderless = answers.keys() == scope.members.keys() and answers[order[0]].role != "primary"
-    for machine in (*(name for name in order if name in stuck), *sorted(stuck - answers.keys())):
-        if is_leaderless and machine == order[0]:
-            platform.restart(machine, "patroni")
-        else:
-            _restart_patroni_alone(platform, machine)
-        wait_serving(scope, scope.members[machine].name)
-
-
-def _fittest_first(answers: Mapping[str, NodeStatus]) -> list[str]:
-    """The primary, then those that may lead by how much WAL they have."""
-    timelines_known = all(status.timeline for status in answers.values())
-
-    def fitness(machine: str) -> tuple[bool, bool, int, int]:
-        status = answers[machine]
-        timeline = (status.timeline or 0) if timelines_known else 0
-        return status.role == "primary", status.eligible, timeline, status.position
-
-    return sorted(answers, key=fitness, reverse=True)
+    primaries = {name for name, status in answers.items() if status.role == "primary"}
+    for machine in (*sorted(stuck & primaries), *sorted(stuck - primaries)):
+        _restart_patroni_alone(platform, machine)
+        if has_leader:
+            wait_serving(scope, scope.members[machine].name)
 
 
 def _restart_patroni_alone(platform: Platform, machine: str) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import EtcdValue
-from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
+from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY, RECOVERY
 from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
 from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove, without_lone_stray
@@ -42,6 +42,11 @@ class Succession:
     def primaries(self) -> list[str]:
         return [name for name, report in self.reports.items() if report.primary]
 
+    def is_ready(self, name: str) -> bool:
+        """Whether that member knows where its WAL ends, and its Patroni uses etcd."""
+        report, member = self.reports.get(name), self.view.members.get(name)
+        return bool(report and report.replayed and member and member.running)
+
     def proof(self, candidate: str) -> Proof:
         """What that member's guard would find."""
         trusted = without_lone_stray(self.view, self.roster, self.reports)
@@ -51,7 +56,20 @@ class Succession:
 
 def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
     """Raises `ClientError` if etcd does not answer."""
-    return _with_reports(_read_view(groups, scope), scope)
+    seen = _with_reports(_read_view(groups, scope), scope)
+    if "config" in seen.view.keys or not seen.reports:
+        return seen
+    # A new etcd gets the configuration from the first member that has the leader key.
+    newest = max(seen.reports, key=lambda name: seen.reports[name].end)
+    login = superuser_login(scope.members[scope.machine_of(newest) or newest])
+    with connect(login, seconds=ANSWER_SECONDS, as_wal_sender=True) as server:
+        (saved,) = server.texts("SELECT pg_read_file('patroni.dynamic.json')")
+    return replace(seen, view=etcd_view({**seen.view.keys, "config": EtcdValue(saved, 0)}))
+
+
+def is_held_for_recovery(groups: Groups, scope: PatroniScope) -> bool:
+    """Raises `ClientError` if etcd does not answer."""
+    return _read_view(groups, scope).is_recovering
 
 
 def read_awaited(groups: Groups) -> tuple[str, ...]:
@@ -82,13 +100,14 @@ def _with_reports(view: EtcdView, scope: PatroniScope) -> Succession:
         {member.name: member.address for member in members},
         frozenset(member.name for member in members if member.never_leads),
     )
-    asked = {member.name: partial(_wal_report, member) for member in members}
+    asked = {member.name: partial(read_report, member) for member in members}
     answers = in_time(asked, ANSWER_SECONDS + 1)
     reports = {name: report for name, report in answers.items() if report}
     return Succession(view, roster, reports)
 
 
-def _wal_report(member: PatroniMember) -> WalReport | None:
+def read_report(member: PatroniMember) -> WalReport | None:
+    """None if the member does not answer."""
     with (
         suppress(ClientError, NotReady),
         connect(superuser_login(member), seconds=ANSWER_SECONDS, as_wal_sender=True) as server,
@@ -104,14 +123,17 @@ def _wal_report(member: PatroniMember) -> WalReport | None:
 def give_leader_key(
     etcd: EtcdClient, scope: PatroniScope, member: str, term: int, *, accept_loss: bool
 ) -> bool:
-    """Have that member promoted; False if the leader key is no longer that of the `term`."""
+    """Have that member promoted; False if the leader key is no longer that of the `term`.
+
+    `RECOVERY` keeps the key until it is given to a member.
+    """
 
     def put(key: str, seconds: int) -> object:
-        lease = etcd.call("/v3/lease/grant", {"TTL": str(seconds)})["ID"]
+        lease = etcd.call("/v3/lease/grant", {"TTL": str(seconds)})["ID"] if seconds else "0"
         entry = {"key": encoded(scope.prefix + key), "value": encoded(member), "lease": lease}
         return {"request_put": entry}
 
     steps = [put(ACCEPTED_LOSS_KEY, ACCEPTED_SECONDS)] if accept_loss else []
-    steps.append(put("leader", TAKE_OVER_SECONDS))
+    steps.append(put("leader", 0 if member == RECOVERY else TAKE_OVER_SECONDS))
     same = {"key": encoded(f"{scope.prefix}leader"), "target": "MOD", "mod_revision": str(term)}
     return bool(etcd.call("/v3/kv/txn", {"compare": [same], "success": steps}).get("succeeded"))

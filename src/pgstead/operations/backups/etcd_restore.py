@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
-from pgstead.clients.etcd import EtcdClient, alarms, disarm
+from pgstead.clients.etcd import alarms, disarm
 from pgstead.clusters.backups.etcd_snapshots import (
     LONGEST,
     Snapshot,
@@ -24,10 +24,17 @@ from pgstead.clusters.backups.etcd_snapshots import (
 )
 from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
-from pgstead.clusters.etcd.view import as_root, peer_url, roles, serving
+from pgstead.clusters.etcd import quarantine
+from pgstead.clusters.etcd.view import RootDenied, as_root, peer_url, roles, serving
 from pgstead.clusters.groups import EtcdCluster
+from pgstead.clusters.patroni.stale_keys import (
+    IDENTITY,
+    delete_stale_keys,
+    patroni_prefixes,
+)
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
+from pgstead.machine import path
 from pgstead.modules.etcd_server.backup import SERVICE, named_for
 from pgstead.modules.etcd_server.machine import DATA
 from pgstead.operations.backups.restore import forget_leader
@@ -39,14 +46,11 @@ from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.parallel import for_each
 from pgstead.platforms.base import KEPT, stamp
-from pgstead.reach.base import real_path
+from pgstead.reach.base import as_user, real_path
 from pgstead.waiting import wait, waiting_for
 
 RAISE = 1_000_000_000
 """How much revisions are raised: more than a cluster counts between a snapshot and its restore."""
-
-NAMESPACE, IDENTITY = "/service/", "initialize"
-"""Below which Patroni keeps its keys unless it is told otherwise, and the one that always stays."""
 
 SERVES = 60.0
 """Seconds for the members to find each other once they were started with restored data."""
@@ -210,7 +214,7 @@ def _must_not_serve_patroni(session: Session, cluster: EtcdCluster) -> None:
         for scope in session.groups.patroni.values():
             if client.range(scope.prefix):
                 raise _of_patroni(cluster.name, scope.name)
-        for prefix, leads in _patronis(client).items():
+        for prefix, leads in patroni_prefixes(client).items():
             if leads:
                 raise Refused(
                     f"the Patroni cluster {prefix} runs on etcd cluster {cluster.name}, and could"
@@ -219,16 +223,10 @@ def _must_not_serve_patroni(session: Session, cluster: EtcdCluster) -> None:
                 )
 
 
-def _patronis(client: EtcdClient) -> dict[str, bool]:
-    """The prefixes of Patroni clusters, and whether each has a leader now."""
-    keys = {one.key for one in client.range(NAMESPACE)}
-    found = (key.removesuffix(IDENTITY) for key in keys if key.endswith(f"/{IDENTITY}"))
-    return {prefix: f"{prefix}leader" in keys for prefix in found}
-
-
 def _forget_leaders(session: Session, cluster: EtcdCluster) -> None:
     client = as_root(cluster, session.materials.server_passwords)
-    for prefix in _patronis(client):
+    for prefix in patroni_prefixes(client):
+        delete_stale_keys(client, prefix)
         forget_leader(client, prefix)
 
 
@@ -263,14 +261,17 @@ def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterat
         yield Step(title, partial(_prepare, session, cluster, planned))
         ready = replace(planned, prepared=True)
         yield Step("note that it is there", partial(session.journal.restoring_etcd.write, ready))
+    forgotten: list[bool] = []
     yield Step(
-        f"restart etcd cluster {cluster.name} with it", partial(_swap, session, cluster, planned)
+        f"restart etcd cluster {cluster.name} with it",
+        lambda: forgotten.append(_swap(session, cluster, planned)),
     )
     for resource in session.desired:
         if resource.address == cluster.address:
             yield from session.providers[resource.kind].update(resource, {})
-    title = "forget who led Patroni clusters at that time"
-    yield Step(title, partial(_forget_leaders, session, cluster))
+    if not any(forgotten):
+        title = "forget who led Patroni clusters at that time"
+        yield Step(title, partial(_forget_leaders, session, cluster))
     yield Step("clear alarms of that time", partial(_clear_alarms, session, cluster))
     yield Step("check what etcd says", partial(_check, session, cluster, planned))
     yield Step("note that it is done", session.journal.restoring_etcd.clear)
@@ -316,21 +317,46 @@ def _back(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
     session.journal.restoring_etcd.clear()
 
 
-def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
-    """Restart all members with the new data; with the former, where they do not serve with it."""
+def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> bool:
+    """Restart all members with the new data; with the former, where they do not serve with it.
+
+    Returns whether the leaders of Patroni clusters were forgotten before any client could connect.
+    """
     words = ("swap", planned.stamp, f"{KEPT}{planned.stamp}")
     try:
         _stop_all(session, cluster)
         for_each(lambda machine: call(session, machine, *words), cluster.members)
+        is_forgotten = _has_patroni(session, cluster) and _forget_in_quarantine(session, cluster)
         _start_all(session, cluster)
     except (NotReady, PlatformError) as error:
         _stop_all(session, cluster)
+        quarantine.lift(session.platform, session.groups, cluster)
         _back(session, cluster, planned)
         _start_all(session, cluster)
         raise NotReady(
             f"etcd cluster {cluster.name} was not restored, and serves as before: {error.message}",
             hint="see `pgstead logs`",
         ) from error
+    return is_forgotten
+
+
+def _has_patroni(session: Session, cluster: EtcdCluster) -> bool:
+    """Whether the stopped etcd may hold a Patroni's keys. Its file has their names as text."""
+    search = ["grep", "-qaF", f"/{IDENTITY}", path(f"{DATA}/member/snap/db")]
+    reach = session.platform.reach(next(iter(cluster.members)))
+    return reach.run(as_user("etcd", search), timeout=LONGEST).code != 1
+
+
+def _forget_in_quarantine(session: Session, cluster: EtcdCluster) -> bool:
+    """False if the snapshot has a password that is no longer known, and has to be set first."""
+    closed, is_forgotten = quarantine.impose(session.platform, session.groups, cluster), False
+    _start_all(session, closed)
+    with suppress(RootDenied):
+        _forget_leaders(session, closed)
+        is_forgotten = True
+    _stop_all(session, closed)
+    quarantine.lift(session.platform, session.groups, cluster)
+    return is_forgotten
 
 
 def _services(session: Session) -> list[str]:
