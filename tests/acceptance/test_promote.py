@@ -19,6 +19,8 @@ from pgstead.clusters.groups import patch_config
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.waiting import wait
 from support import lived_in
+from support.backups import execute
+from support.closed import trying
 from support.members import members
 from support.outside import debian_style
 from support.site_ledger import Rows, writing_to
@@ -147,12 +149,19 @@ def _differences_are_named(first: Stack, second: Stack) -> None:
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("flags", [(), ("--new-copy",)], ids=["rewind", "new-copy"])
-def test_a_lost_site_follows_again(ordered: Sites, flags: tuple[str, ...]) -> None:
+@pytest.mark.parametrize(
+    ("flags", "unseen"),
+    [((), False), (("--new-copy",), False), ((), True)],
+    ids=["rewind", "new-copy", "second-writer"],
+)
+def test_a_lost_site_follows_again(ordered: Sites, flags: tuple[str, ...], *, unseen: bool) -> None:
     lost, other = ordered
     ask(lost, "DROP TABLE IF EXISTS whose; CREATE TABLE whose AS SELECT 'both' AS site")
     wait(lambda: ask(other, "SELECT to_regclass('whose')") != [None], deadline=30, what="a table")
+    other.run("stop", str(other.file), "--yes")
+    assert inserts(lost)
     lost.run("stop", str(lost.file), "--yes")
+    other.run("start", str(other.file), code=None)
     assert "--accept-loss" in refused(other)
     aside = lost.file.rename(lost.file.with_suffix(".gone"))
     try:
@@ -161,12 +170,8 @@ def test_a_lost_site_follows_again(ordered: Sites, flags: tuple[str, ...]) -> No
         aside.rename(lost.file)
     ask(other, "INSERT INTO whose VALUES ('promoted')")
 
-    lost.run("start", str(lost.file), code=None)
-    wait(partial(inserts, lost), deadline=60, what="the lost site to take writes")
-    assert f"{lost.name} is a second writer" in refused(other)
-    assert "later timeline" in refused(lost, "--discard", other.name)
+    (it_is_a_second_writer if unseen else it_stays_closed)(lost, other)
     assert "the other site is" in refused(other, "--discard", other.name)
-    assert "lost" in ask(lost, "SELECT site FROM whose")
 
     assert promote(other, "--discard", lost.name, *flags)["other_follows"]
     found = members(lost)
@@ -175,6 +180,51 @@ def test_a_lost_site_follows_again(ordered: Sites, flags: tuple[str, ...]) -> No
     lost.becomes_whole(120)
     assert ask(lost, "SELECT site FROM whose ORDER BY 1") == ["both", "promoted"]
     wait(partial(remembers_to_follow, lost), deadline=60, what="Patroni's own copies")
+    assert execute(lost.dsn(), "SELECT 1") == [1]
+
+
+def it_stays_closed(lost: Stack, other: Stack) -> None:
+    """Also after an `up`, and after a start at which the other site cannot be reached."""
+    write = "INSERT INTO whose VALUES ('astray') RETURNING site"
+    with trying(write, admin(lost), lost.dsn("--admin", "--direct")) as written:
+        lost.run("start", str(lost.file), code=None)
+        closed = f"{lost.name} is closed to applications"
+        wait(lambda: closed in str(lost.status()), deadline=60, what="the site to be closed")
+        assert closed in str(other.status())
+        lost.up()
+        for site in (other, lost):
+            site.run("stop", str(site.file), "--yes")
+        for site in (lost, other):
+            site.run("start", str(site.file), code=None)
+    assert not written
+    with pytest.raises(psycopg.OperationalError, match="rejects connection"):
+        psycopg.connect(lost.dsn("--direct"), target_session_attrs="any").close()
+    assert ask(lost, "SELECT site FROM whose ORDER BY 1") == ["both", "lost"]
+    assert "is back, and closed" in refused(other)
+    assert "is closed" in refused(lost)
+
+
+def it_is_a_second_writer(lost: Stack, other: Stack) -> None:
+    """It starts while the promoted site is down, which must not close in turn."""
+    other.run("stop", str(other.file), "--yes")
+    for site in (lost, other):
+        site.run("start", str(site.file), code=None)
+    wait(partial(inserts, lost), deadline=60, what="the lost site to take writes")
+    assert "two sites take writes" in str(other.status())
+    assert f"{lost.name} is a second writer" in refused(other)
+    assert "later timeline" in refused(lost, "--discard", other.name)
+
+
+@pytest.mark.exhaustive
+def test_a_closed_site_leads_again_if_the_promoted_one_is_lost_too(ordered: Sites) -> None:
+    first, second = ordered
+    for lost, other in ((first, second), (second, first)):
+        lost.run("stop", str(lost.file), "--yes")
+        promote(other, "--accept-loss")
+        lost.run("start", str(lost.file), code=None)
+        assert "is back, and closed" in refused(other)
+        assert execute(other.dsn(), "SELECT pg_is_in_recovery()") == [False]
+    assert promote(first, "--discard", second.name)["other_follows"]
 
 
 def inserts(site: Stack) -> bool:

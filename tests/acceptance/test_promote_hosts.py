@@ -89,7 +89,7 @@ def test_sites_on_hosts(lab: Lab, sites: tuple[Stack, Stack]) -> None:
     a_site_loses_its_power_under_load(lab, first, second)
     moment = note(second, "1 promoted")
     note(second, "2 later")
-    it_comes_back_as_a_second_writer(lab, first, second)
+    it_comes_back_closed(lab, first, second)
     it_follows_again(first, second)
     it_follows_again(first, second, "--new-copy")
     each_archive_has_the_time_of_its_site(first, second, before)
@@ -125,19 +125,18 @@ def a_site_loses_its_power_under_load(lab: Lab, lost: Stack, other: Stack) -> No
     backed_up(other)
 
 
-def it_comes_back_as_a_second_writer(lab: Lab, lost: Stack, other: Stack) -> None:
+def it_comes_back_closed(lab: Lab, lost: Stack, other: Stack) -> None:
     for host in hosts_of(lab, lost):
         host.power_on()
     wait(
-        lambda: all("two sites take writes" in str(one.status()) for one in (other, lost)),
+        lambda: all("is closed to applications" in str(one.status()) for one in (other, lost)),
         deadline=300,
         what="both sites to name the other",
         interval=SLOWLY,
     )
-    note(lost, "3 astray")
     for site in (lost, other):
         site.up()
-    assert f"{lost.name} is a second writer" in refused(other)
+    assert f"{lost.name} is back, and closed" in refused(other)
 
 
 def it_follows_again(lost: Stack, other: Stack, *words: str) -> None:

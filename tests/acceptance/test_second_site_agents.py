@@ -45,7 +45,7 @@ def test_a_second_site_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         it_is_well(lab, first, second)
         it_outlives_its_standby_leader(lab, first, second)
         it_tells_of_the_lost_site(lab, first, second, hook)
-        the_lost_site_is_a_second_writer_until_it_follows(lab, first, second)
+        the_lost_site_is_closed_until_it_follows(lab, first, second)
 
 
 def read(stack: Stack, text: str) -> str:
@@ -86,17 +86,16 @@ def it_tells_of_the_lost_site(lab: Lab, first: Stack, second: Stack, hook: Hook)
     assert read(second, "select pg_is_in_recovery()") == "t"
 
 
-def the_lost_site_is_a_second_writer_until_it_follows(
-    lab: Lab, first: Stack, second: Stack
-) -> None:
+def the_lost_site_is_closed_until_it_follows(lab: Lab, first: Stack, second: Stack) -> None:
     second.run("promote", str(second.file), "--yes", "--accept-loss")
     lab.hosts["a1"].power_on()
     wait(
-        lambda: all("two sites take writes" in str(one.status()) for one in (second, first)),
+        lambda: all("is closed to applications" in str(one.status()) for one in (second, first)),
         deadline=300,
         what="both sites to name the other",
         interval=SLOWLY,
     )
+    assert read(first, "select 1") == ""
     second.run("promote", str(second.file), "--yes", "--discard", first.name)
     arrives(second, first, 3)
     second.run("psql", str(second.file), "--admin", "--", "-c", "select pg_switch_wal()")

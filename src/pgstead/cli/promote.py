@@ -34,7 +34,7 @@ def promote(
         typer.Option(
             "--discard",
             metavar="STACK",
-            help="Make this second writer follow; what only it has written is lost.",
+            help="Make this lost site follow; what only it has written is lost.",
         ),
     ] = None,
     new_copy: Annotated[

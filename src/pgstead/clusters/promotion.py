@@ -17,9 +17,10 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Protocol
 
+from pgstead.agent.alerts.sites import REPLACED, replaced_on
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.failover.cluster import switch_text
-from pgstead.agent.patroni.skipped_timelines import SKIPPED
+from pgstead.agent.patroni.skipped_timelines import SKIPPED, SKIPPED_TIMELINES
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clients.postgres import Login, PostgresClient, connect
 from pgstead.clusters import work
@@ -53,10 +54,6 @@ STOP_SECONDS = 600.0
 """For the user to stop a source that pgstead does not manage."""
 
 QUICKLY = (0.05, 0.1)
-
-SKIPPED_TIMELINES = 10
-"""A lost site takes the next timeline when it starts again, and one more at each failover. Neither
-Patroni nor pg_rewind nor a WAL archive can tell two timelines of the same number apart."""
 
 _SAVED = "SELECT pg_read_file('patroni.dynamic.json')::json ->> %s::text"
 
@@ -94,6 +91,7 @@ class Seen:
 
     `role` and `timeline` are what the `leader` says itself; `servers` are the members that answer.
     `lacks_standby`: commits would wait for a synchronous standby that is not there.
+    `replaced` is the other site's timeline, if this one has closed since that was promoted.
     """
 
     follows: bool | None = None
@@ -103,6 +101,7 @@ class Seen:
     servers: Mapping[str, Server] = field(default_factory=dict)
     paused: bool = False
     lacks_standby: bool = False
+    replaced: int = 0
 
     @property
     def lead(self) -> Server | None:
@@ -186,7 +185,7 @@ def choose(name: str, here: Seen, other_name: str, other: Seen | None, *, closed
     if here.follows is None or here.lead is None:
         raise NotReady(f"{name} has no leader that answers", hint=_UNCHANGED)
     is_rival = other is not None and not other.follows and (other.follows is False or other.writers)
-    if not here.follows and not is_rival:
+    if not (here.follows or is_rival or (other and other.replaced)):
         return Way.NOTHING
     for site, seen in ((name, here), (other_name, other)):
         if seen is not None and seen.paused:
@@ -216,6 +215,12 @@ def _from_leading(name: str, here: Seen, other_name: str, other: Seen) -> Way:
             f"{', '.join(other.writers)} of {other_name} takes writes, and cannot be demoted",
             hint=f"nothing was changed; that needs the folder of {other_name}, its Patroni and its"
             " etcd. Repair what is missing, or stop that server",
+        )
+    if here.replaced:
+        raise Refused(
+            f"{name} is closed, since {other_name} was promoted without it and takes writes",
+            hint=f"nothing was changed; run `pgstead promote` with the file of {other_name}. To"
+            f" keep the data of {name} instead, stop {other_name}, and add --accept-loss",
         )
     if not here.streams:
         words = f"{name} receives no WAL from {other_name}, which takes writes"
@@ -454,15 +459,20 @@ class PatroniSite:
             servers,
             view.paused,
             is_strict and is_synchronous and all(one.tags.get("nosync") for one in standbys),
+            replaced_on(config),
         )
 
     def follow(self) -> None:
-        self._patch(self.following)
+        change = self.following
+        if replaced_on(patroni_view.config(self._leader_first()) or {}):
+            change[STANDBY_CLUSTER] |= {"restore_command": None, REPLACED: None}
+        self._patch(change)
 
     def lead(self, *, skip: int = 0) -> None:
         """See `Site`. The member that is promoted reads what to skip from Patroni's own copy."""
         if skip:
-            now = self.look().timeline
+            seen = self.look()
+            now = max(seen.timeline, seen.replaced)
             if not now:
                 raise NotReady(f"{self.name} has no leader that answers")
             self._patch({SKIPPED: now + skip})

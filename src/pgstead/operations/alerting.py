@@ -38,6 +38,7 @@ from pgstead.agent.alerts.problems import (
     lost_slot,
     rollback_problem,
 )
+from pgstead.agent.alerts.sites import replaced_on
 from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
 from pgstead.agent.common.process import log_line
 from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
@@ -127,6 +128,9 @@ def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agent
         told = {subject for subject, known in teller.notes.known.items() if known.told}
         teller.tell(agents.left_over(view, problems, told))
         return
+    if leads and teller.recipient.heartbeat:
+        paired = (scope for scope in groups.patroni.values() if scope.first.other_site)
+        leads = not any(replaced_on(patroni_view.config(scope) or {}) for scope in paired)
     teller.beat(leads=leads)
     events = {}
     with suppress(OSError, ValueError):

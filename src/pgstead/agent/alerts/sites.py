@@ -9,9 +9,14 @@ from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.limits import SITE_LAG_SECONDS, STANDBY_LAG, WAL_FILE
 from pgstead.agent.common.units import format_size, rough_span
 
+REPLACED = "pgstead_replaced"
+"""In `standby_cluster` of a closed site (`patroni/lost_site.py`): the other site's timeline."""
+
 SITES_QUERY = """
 SELECT to_json(facts) FROM (SELECT pg_is_in_recovery() AS standby,
   current_setting('recovery_min_apply_delay') <> '0' AS delayed,
+  pg_read_file('patroni.dynamic.json', 0, 1048576, true)::json
+    #> '{standby_cluster,pgstead_replaced}' AS replaced,
   (SELECT one FROM (
     SELECT sender_host AS host, greatest(latest_end_lsn - pg_last_wal_replay_lsn(), 0) AS lag,
       greatest(extract(epoch FROM now() - pg_last_xact_replay_timestamp()), 0) AS seconds
@@ -23,6 +28,20 @@ SELECT to_json(facts) FROM (SELECT pg_is_in_recovery() AS standby,
     FROM pg_replication_slots LEFT JOIN pg_stat_replication ON pid = active_pid
     WHERE slot_name = 'pgstead_site' AND NOT pg_is_in_recovery()) one) AS follower) facts"""
 """The `source` that a standby streams from, and a primary's `follower`; `lag` is in bytes."""
+
+
+def replaced_on(config: Mapping[str, Any]) -> int:
+    """The value of `REPLACED` in Patroni's dynamic configuration; 0 unless the site is closed."""
+    return int((config.get("standby_cluster") or {}).get(REPLACED) or 0)
+
+
+def closed_problem(cluster: str, closed: str, leading: str) -> Finding:
+    return Finding(
+        f"{closed} is closed to applications, since {leading} was promoted without it",
+        "closed",
+        f"`pgstead promote --discard {closed}` with the stack file of {leading} makes it follow",
+        cluster=cluster,
+    )
 
 
 def lag_words(one: Mapping[str, Any]) -> str:
@@ -41,7 +60,9 @@ def source_problems(
 ) -> Iterator[Finding]:
     """Those of a cluster that follows the `other` site, by the facts of its standby leader."""
     source = facts["source"]
-    if facts["standby"] and not source:
+    if facts.get("replaced"):
+        yield closed_problem(cluster, cluster, other)
+    elif facts["standby"] and not source:
         yield Finding(
             f"{cluster} no longer follows {other}: {machine} receives no WAL",
             "source",

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import closing
+from dataclasses import replace
 from typing import Any
 
 from pgstead.agent.alerts.machine_checks import backup_findings, by_subject
 from pgstead.agent.alerts.problems import ANY_FILE
-from pgstead.agent.alerts.sites import SITES_QUERY, follower_problems, source_problems
+from pgstead.agent.alerts.sites import SITES_QUERY, follower_problems, replaced_on, source_problems
 from pgstead.agent.alerts.task import ClusterAlerts, keep_looking
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
@@ -30,6 +31,12 @@ class SiteAlerts(ClusterAlerts):
         followed, self.follows = self.follows, bool(self._json("config").get("standby_cluster"))
         if followed != self.follows:
             self.leading.forget()
+        url = (
+            None
+            if replaced_on(self._json("config"))
+            else self.settings["recipient"].get("heartbeat")
+        )
+        self.teller.recipient = replace(self.teller.recipient, heartbeat=url)
         super()._publish()
 
     def _as_leader(self) -> dict[str, Any] | None:

@@ -105,7 +105,7 @@ def _start_over_on_change(file: str, content: bytes) -> None:
         os.execv(sys.executable, [sys.executable, "-IS", *sys.argv])  # noqa: S606 - this program
 
 
-def _main(file: str, *argv: str) -> int:
+def run_pre_promote(file: str, *argv: str) -> int:
     content = Path(file).read_bytes()
     settings = json.loads(content)
     member, roster = member_from(settings["member"]), roster_from(settings["roster"])
@@ -122,4 +122,4 @@ def _main(file: str, *argv: str) -> int:
 
 
 if __name__ == "__main__":
-    os._exit(_main(*sys.argv[1:]))  # threads may be waiting in libpq
+    os._exit(run_pre_promote(*sys.argv[1:]))  # threads may be waiting in libpq

@@ -23,6 +23,10 @@ from pgstead.agent.daemon.keys import TIMELINE_KEYS
 SKIPPED = "pgstead_skipped_timeline"
 """In Patroni's dynamic configuration: the last timeline that a promotion must not take."""
 
+SKIPPED_TIMELINES = 10
+"""A lost site takes the next timeline when it starts again, and one more at each failover. Neither
+Patroni nor pg_rewind nor a WAL archive can tell two timelines of the same number apart."""
+
 PLACEHOLDER = "# skipped"
 
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from pgstead.agent.alerts.sites import replaced_on
 from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
 from pgstead.clusters.patroni import view as patroni_view
@@ -48,7 +49,9 @@ def values(scope: PatroniScope, config: Mapping[str, Any]) -> dict[str, str]:
     """The values of `attributes`; a cluster that leads has nothing that could be wrong."""
     if (other := scope.first.other_site) is None:
         return {}
-    there = config[STANDBY_CLUSTER] if is_following(config) else other.standby_cluster
+    # A source would rewind a closed site, and only `promote --discard` may do that.
+    has_source = is_following(config) and not replaced_on(config)
+    there = config[STANDBY_CLUSTER] if has_source else other.standby_cluster
     return {SOURCE: _words(there)}
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.sites import (
     SITES_QUERY,
+    closed_problem,
     follower_problems,
     lag_words,
     source_problems,
@@ -78,7 +79,7 @@ def look(
         problems = tuple(follower_problems(scope.name, facts, name))
     else:
         return (), ()
-    if other and other.stack_id and not link.streaming:
+    if other and other.stack_id and not (link.streaming or facts.get("replaced")):
         problems = tuple(_not_one_writer(scope, other, file, follows=view.follows)) or problems
     return (link,), problems
 
@@ -91,15 +92,15 @@ def _with_lag(link: SiteLink, said: Mapping[str, Any]) -> SiteLink:
 def _not_one_writer(
     scope: PatroniScope, other: OtherSite, file: Path, *, follows: bool
 ) -> Iterator[Finding]:
-    """The problem if both sites take writes, or neither, as the other's servers say."""
+    """The problem if both sites take writes, or neither, or if the other one is closed."""
 
-    def writes(login: Login) -> bool | None:
+    def facts_at(login: Login) -> Any:
         with suppress(ClientError), connect(login) as server:
-            return not server.in_recovery()
+            return server.last_value(SITES_QUERY)
         return None
 
-    answers = together(writes, other_site_logins(scope.first))
-    writer = next((host for host, one in answers.items() if one), None)
+    answers = together(facts_at, other_site_logins(scope.first))
+    writer = next((host for host, one in answers.items() if one and not one["standby"]), None)
     if writer and not follows:
         yield Finding(
             f"two sites take writes: {scope.name}, and {other.name} at {writer}",
@@ -107,7 +108,9 @@ def _not_one_writer(
             "run `pgstead promote` with the stack file of the one that is to lead",
             cluster=scope.name,
         )
-    elif follows and all(one is False for one in answers.values()):
+    elif any(one and one["replaced"] for one in answers.values()):
+        yield closed_problem(scope.name, other.name, scope.name)
+    elif follows and not writer and all(answers.values()):
         yield Finding(
             f"no site takes writes: the servers of {other.name} are standbys, too",
             "writers",

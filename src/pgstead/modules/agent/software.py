@@ -160,6 +160,9 @@ def hook_settings(site: Site) -> Software:
         "roster": roster(site),
         "has_site": site.context.other_site is not None,
     }
+    if isinstance(site.variables, PatroniServer) and patroni.asks_other_site(site.context):
+        address = site.machine.address
+        settings["other_site"] = patroni.other_site_settings(site.variables, site.context, address)
     member = site.machine.membership
     if isinstance(member, PatroniMember) and not site.context.unreachable:
         for role in member.access.roles:

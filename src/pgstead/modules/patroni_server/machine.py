@@ -294,6 +294,26 @@ def _has_pre_promote(variables: PatroniServer, context: Context) -> bool:
     return is_strict(variables.patroni) or shares_timelines or is_logical(variables.postgres)
 
 
+def asks_other_site(context: Context) -> bool:
+    """Whether it has `agent/patroni/lost_site.py`, for which user data has no room."""
+    has_site = bool(context.other_site and context.other_site.stack_id)
+    return has_site and context.is_current and not context.in_user_data
+
+
+def other_site_settings(
+    variables: PatroniServer, context: Context, address: str
+) -> dict[str, object]:
+    """What `agent/patroni/lost_site.py` needs to know, as JSON."""
+    assert context.other_site is not None  # noqa: S101 - it `asks_other_site`
+    closed = replace(context, closed=frozenset({variables.patroni.scope}))
+    return {
+        "name": context.other_site.name,
+        "hosts": context.other_site.hosts,
+        "ca": credentials(variables, context, address).paths["sites_ca"],
+        "closed_hba": _hba(variables, closed, address),
+    }
+
+
 def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
     """The programs that Patroni runs, and the handover that answers some of them."""
     yield from installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
@@ -307,7 +327,8 @@ def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
     postgres = f"{directory_of('postgresql')}/postgres"
     yield script("patroni/postgres.sh.j2", postgres=postgres, placeholder=PLACEHOLDER)
     if _has_pre_promote(variables, context):
-        yield from installed_program(context, PRE_PROMOTE, "patroni/pre_promote.py")
+        source = "patroni/lost_site.py" if asks_other_site(context) else "patroni/pre_promote.py"
+        yield from installed_program(context, PRE_PROMOTE, source)
     if not context.unreachable:  # nothing could start a handover there
         program = f"{HANDOVER}.py"
         yield from installed_program(context, program, "handover/main.py")
@@ -477,6 +498,7 @@ def _local_values(
         "pre_promote": _relayed(context, PROMOTE_HOOK, _hook(context, PRE_PROMOTE))
         if _has_pre_promote(variables, context)
         else None,
+        "after_start": _hook(context, PRE_PROMOTE) if asks_other_site(context) else None,
         "before_stop": _relayed(context, STOP_HOOK),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),

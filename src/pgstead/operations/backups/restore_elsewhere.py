@@ -17,14 +17,16 @@ from shutil import copyfileobj
 from typing import Any
 
 from pgstead import spec
+from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.backups.catalog import targets
 from pgstead.clusters.backups.etcd_snapshots import clusters, in_each_repository
 from pgstead.clusters.backups.repositories import repositories_of
+from pgstead.clusters.logins import other_site_logins
 from pgstead.clusters.servers import Servers
 from pgstead.engine.secrets.keys import passing_key
 from pgstead.engine.state.export import put_content, read_passphrase
 from pgstead.engine.state.store import draft, open_state, url_of
-from pgstead.errors import NotReady, Refused, SpecError, StateError
+from pgstead.errors import ClientError, NotReady, Refused, SpecError, StateError
 from pgstead.modules.parts.postgresql import backups_key, materials_key
 from pgstead.operations.backups import inventory, places
 from pgstead.operations.backups.inventory import Found
@@ -45,6 +47,7 @@ from pgstead.operations.sites.discovery import follow_of
 from pgstead.operations.stored_state import latest, store, system_of
 from pgstead.operations.up import up
 from pgstead.operations.upgrades.members import targets as by_owner
+from pgstead.parallel import together
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local.files import explained, write_file
 from pgstead.spec.follow import AT
@@ -452,11 +455,31 @@ def _complete_plan(session: Session, pending: Restoring) -> Restoring:
         target = targets(session)[names.index(pending.origin[1])]
         return replace(pending, target=target.name, machine=machine_to_restore(target), keep="")
     target = only_target(session, pending.target)
+    _check_other_site(session, target)
     located = replace(pending, machine=machine_to_restore(target))
     if pending.folder is not None and session.stack.backup and not session.stack.backup.repository:
         _copy_backups(session, Path(pending.folder))
     wanted = Wanted(pending.moment, pending.point, target.name, backup=pending.backup or None)
     return make_plan(session, wanted, located)
+
+
+def _check_other_site(session: Session, target: Servers) -> None:
+    """The restored cluster would close itself, as any lost site does that starts again."""
+    if target.scope is None or not (other := target.scope.first.other_site) or not other.stack_id:
+        return
+
+    def takes_writes(login: Login) -> bool:
+        password = session.blueprint.withheld.get(target.name, login.password)
+        with suppress(ClientError), connect(replace(login, password=password)) as server:
+            return not server.in_recovery()
+        return False
+
+    if any(together(takes_writes, other_site_logins(target.scope.first)).values()):
+        raise Refused(
+            f"{other.name} was promoted, and takes writes in place of {target.name}",
+            hint=f"for a copy of it, destroy {target.name} with its data, and create it again with"
+            " `follow`; for an independent cluster, write `follow: false`, and restore again",
+        )
 
 
 def _copy_backups(session: Session, folder: Path) -> None:

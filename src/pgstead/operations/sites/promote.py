@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 
 from pgstead.agent.common.wal import format_lsn
+from pgstead.agent.patroni.skipped_timelines import SKIPPED_TIMELINES
 from pgstead.clusters import promotion
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.postgres import replay
@@ -182,7 +183,7 @@ class Promotion:
     def _steps(self) -> Steps:
         pair, way = self.pair, self.way
         here, other, name = pair.here, pair.other, pair.other_name
-        skip = promotion.SKIPPED_TIMELINES if pair.is_stack else 0
+        skip = SKIPPED_TIMELINES if pair.is_stack else 0
         if way is Way.SWAP and other is not None:
             yield from promotion.swap(here, other, self._writes_stop)
         elif self._shutdown is not None:
@@ -208,8 +209,8 @@ class Promotion:
         warnings: tuple[str, ...] = ()
         if pair.is_stack and not self._other_follows:
             words = (
-                f"{pair.other_name} does not follow. If it comes back it may take writes too: keep"
-                " applications away from it, also those that know both sites, and run"
+                f"{pair.other_name} does not follow. If it still runs, or starts where it cannot"
+                " reach this site, it takes writes too. When it is back, run"
                 f" `pgstead promote {pair.session.file}` again"
             )
             warnings = (words,)
@@ -303,8 +304,10 @@ class Promotion:
                 f" that of {here}, destroy {name} with its data, and create it again with `follow`",
             )
         if self.wanted.discard is None:
+            closed = f"{name} is back, and closed to applications"
+            state = closed if theirs.replaced else f"{both}: {name} is a second writer"
             raise Refused(
-                f"{both}: {name} is a second writer. {loss}",
+                f"{state}. {loss}",
                 hint=f"nothing was changed; save what you need from {name} (`pg_dump`), then add"
                 f" --discard {name}",
             )
