@@ -18,6 +18,7 @@ import time
 from contextlib import closing, suppress
 from functools import partial
 
+from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.pgdata import parse_controldata
 from pgstead.agent.common.process import run_attached, run_program
 from pgstead.agent.common.wait import ask_all
@@ -161,6 +162,11 @@ def _main(file: str, verb: str, *argv: str) -> int:
     if dsn:
         _keep(member, dsn, "a rewind")
     code = rewind_to_any_site(list(argv)) if settings["has_site"] else run_attached(argv)
+    if dsn and settings["has_site"] and member.etcd:
+        # Patroni may save the change that caused the rewind while that runs, and does so only once.
+        with suppress(OSError, KeyError):
+            config = Etcd(member.etcd, member.address).read("config")["config"].value
+            write_durably(f"{member.data}/patroni.dynamic.json", config)
     if dsn and code == 0 and _is_still_diverged(member, dsn):
         print("pg_rewind has left the data on a timeline that the leader lacks", file=sys.stderr)
         return 1

@@ -43,7 +43,9 @@ _WAS_LED = """SELECT greatest(pg_last_xact_replay_timestamp(), checkpoint_time)
 """Whether this standby has WAL that was written since its start. Then this is a failover."""
 
 _SITE_LEADS = """SELECT NOT pg_is_in_recovery()
-  OR pg_read_file('patroni.dynamic.json')::json ->> 'standby_cluster' IS NULL"""
+  OR pg_read_file('patroni.dynamic.json')::json ->> 'standby_cluster' IS NULL
+  AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')"""
+"""A standby speaks for its site only in a failover: a new copy has that file from its source."""
 
 _END_APPLICATIONS = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
   WHERE backend_type = 'client backend' AND usename <> current_user"""
