@@ -92,7 +92,7 @@ def promote_late(stack: Stack, servers: Members) -> None:
     log = stack.run("logs", late, "patroni", "--lines", "2000").stdout
     assert f"selected new timeline ID: {recorded}\n" in log
     assert not has_history(stack, recorded + 2)
-    assert not any((stack.root / "backups").rglob(f"{recorded:08X}????????"))
+    assert not any((stack.root / "backups").rglob(f"{recorded:08X}*.zst"))
 
 
 def promote_by_hand(stack: Stack, servers: Members) -> int:
