@@ -53,7 +53,7 @@ FEATURES = {
     "failover": Feature(
         "failover, switchover, fencing and timings",
         "failover|switchover|fenc(?:e|ing)|sentinel|timings|watchdog",
-        "test_(?:power|proxy|lifecycle)$",
+        "test_(?:power|proxy|lifecycle|late_promotion)$",
     ),
     "handover": Feature(
         "planned work: switchovers, restarts and drains that clients hardly notice",

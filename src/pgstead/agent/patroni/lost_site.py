@@ -11,10 +11,10 @@ be reached any more, and nothing rewinds it until `pgstead promote --discard` gi
 from __future__ import annotations
 
 import json
+import math
 import os
 import socket
 import sys
-import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from pathlib import Path
@@ -23,7 +23,7 @@ from typing import Any
 from pgstead.agent.alerts.sites import REPLACED, replaced_on
 from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.common.pgdata import read_postmaster
-from pgstead.agent.common.wait import ask_all
+from pgstead.agent.common.wait import ask_all, attempts
 from pgstead.agent.common.wal import WAL_FILE_NAME, timeline_of
 from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.libpq import SqlSession
@@ -78,7 +78,9 @@ class SiteGate:
         self._ask_other_site()
         if self.forced <= self._timeline():
             return True
-        while os.getppid() == self.patroni:
+        for _ in attempts(math.inf, 0.5):
+            if os.getppid() != self.patroni:
+                break
             with suppress(OSError):
                 if not (self._close_if_replaced() or self._config()[0].get("standby_cluster")):
                     return True
@@ -87,7 +89,6 @@ class SiteGate:
                 key = self.etcd.read("leader").get("leader")
                 if key and key.value == self.member.name:
                     self.etcd.write(delete=["leader"], unchanged={"leader": key.revision})
-            time.sleep(0.5)
         return False
 
     def guard_logins(self, *, ask: bool) -> None:
@@ -96,7 +97,9 @@ class SiteGate:
         Patroni writes its own pg_hba.conf at each start and reload, so nothing has to be undone.
         """
         closed_on, sweeps = 0, _SWEEPS
-        while os.getppid() == self.patroni and read_postmaster(self.member.data).pid:
+        for _ in attempts(math.inf, 0.5):
+            if os.getppid() != self.patroni or not read_postmaster(self.member.data).pid:
+                return
             with suppress(OSError):
                 if ask and not self._config()[0].get("standby_cluster"):
                     self._ask_other_site()
@@ -112,7 +115,6 @@ class SiteGate:
                 if sweeps:
                     self._ask_own(f"SELECT pg_reload_conf(); {_END_APPLICATIONS}")
                     sweeps -= 1
-            time.sleep(0.5)
 
     def _close_if_replaced(self) -> int:
         """The other site's timeline if this site is closed, or else 0. Raises `OSError`."""

@@ -110,7 +110,8 @@ class Services:
         """Stop everything that runs on the machine cleanly, and verify that it is gone."""
         self.supervisor.deactivate(self.card.machine)
         # As with systemd, the agent is the last: it may have to help PostgreSQL to stop.
-        for service in sorted(self.card.services[::-1], key=lambda each: each.name == AGENT):
+        latest_first = reversed(self.card.services)
+        for service in sorted(latest_first, key=lambda each: each.name == AGENT):
             self.stop_one(service)
         self.forget_programs()
         self._end_the_rest()
