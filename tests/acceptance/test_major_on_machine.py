@@ -256,6 +256,8 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
         leader.start()
         assert leader.sql("SHOW synchronous_standby_names") == "pgstead_nobody"
         standby.start(follows=leader)
+        leader.sql("ALTER SYSTEM SET synchronous_standby_names = walreceiver")  # Patroni's part
+        leader.sql("SELECT pg_reload_conf()")
         left = leader.call("finish")
         assert left["outdated"] == [outdated]
         assert recorded_version(left) == recorded_version(standby.call("collations"))
@@ -265,6 +267,7 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
         for one, layout in zip((leader, standby), layouts, strict=True):
             one.call("clean")
             assert one.layout() == {**layout, "versions": [f"PG_{new}"] * 2}
+        assert "pgstead_nobody" not in (leader.data / "postgresql.conf").read_text()
         assert differences(before, contents(leader.admin)) == []
         assert [standby.file_of(table).stat().st_ino for table in ("copied", "late")] == inodes
 
