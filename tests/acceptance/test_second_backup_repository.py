@@ -17,7 +17,6 @@ from support.stack import SMALL, Stack
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.guards_data,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
 ]
@@ -63,16 +62,16 @@ def restore(stack: Stack, *words: str) -> str:
     return " ".join((done.stdout + done.stderr).split())
 
 
+@pytest.mark.guards_data
 def test_either_repository_alone_restores_everything(stack: Stack) -> None:
-    before = a_second_is_added_without_a_restart(stack)
-    the_flag_chooses(stack, before)
+    a_second_is_added_without_a_restart(stack)
     damaged_backups_are_replaced_by_the_others(stack)
     the_first_is_lost_and_then_the_leader(stack)
     everything_comes_back_from_the_second(stack)
 
 
-def a_second_is_added_without_a_restart(stack: Stack) -> str:
-    before = note(stack, "before")
+@pytest.mark.exhaustive
+def test_mistakes_are_refused_and_the_flag_chooses(stack: Stack) -> None:
     assert "has no repository 'second'" in refusal(
         stack, "--latest", "--repository", "second", code=2
     )
@@ -84,6 +83,16 @@ def a_second_is_added_without_a_restart(stack: Stack) -> str:
     assert "the same folder as the other" in stack.run("up", "--yes", code=1).stderr
     write(stack, "far")
     assert f"WAL also goes to {stack.folder}/far/" in str(stack.plan())
+    before = a_second_is_added_without_a_restart(stack)
+    write(stack, "far", keep="30d")
+    assert "falls from 90 to 30 days" in str(stack.plan())
+    write(stack, "far")
+    the_flag_chooses(stack, before)
+
+
+def a_second_is_added_without_a_restart(stack: Stack) -> str:
+    before = note(stack, "before")
+    write(stack, "far")
     started = "SELECT pg_postmaster_start_time()"
     since = execute(stack.dsn(), started)
     stack.up()
@@ -96,9 +105,6 @@ def a_second_is_added_without_a_restart(stack: Stack) -> str:
     )
     (conf,) = stack.machine("postgres-1").glob("etc/pgbackrest/second/pgbackrest.conf")
     assert "repo1-retention-full=90\n" in conf.read_text()
-    write(stack, "far", keep="30d")
-    assert "falls from 90 to 30 days" in str(stack.plan())
-    write(stack, "far")
     return before
 
 
