@@ -5,10 +5,13 @@ from datetime import datetime
 from typing import Any
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
+from pgstead.clusters.logins import superuser_login
 from pgstead.waiting import wait
-from support.backups import backed_up, execute
+from support.backups import backed_up, execute, now
 from support.closed import trying
+from support.members import session_of
 from support.memory import beside_file, stack_in_memory
 from support.stack import SMALL, Stack
 from support.webhook import webhook
@@ -72,6 +75,29 @@ def test_it_stays_closed_through_a_failure_an_up_a_restart_and_a_kill(layout: st
         assert [execute(uri, HAS_DATA) for uri in uris] == [[True]] * len(uris)
         assert stack.plan() == {}
         wait(lambda: hook.called, deadline=90, what="a heartbeat")
+
+
+def test_a_server_that_is_not_named_does_not_come_back_empty() -> None:
+    with stack_in_memory("t-closed") as stack:
+        modules = {name: {**SERVER, "name": name} for name in ("db", "other")}
+        given = {**LAYOUTS["standalone"], "modules": modules}
+        stack.write(**given, platform=beside_file(stack), backup={"verify": False})
+        stack.up()
+        stack.run("backup")
+        with session_of(stack) as session:
+            logins = [superuser_login(session.machine(name).membership) for name in modules]
+        uris = [
+            make_conninfo(host=login.host, user=login.user, password=login.password)
+            for login in logins
+        ]
+        moment = now()
+        for uri in uris:
+            execute(uri, "CREATE ROLE witness")
+        stack.run("destroy", "--yes", "--delete-data")
+        with trying(HAS_DATA, uris[1]) as seen:
+            stack.run("restore", "--server", "db", "--to", moment, "--yes")
+        assert False not in seen
+        assert [execute(uri, HAS_DATA) for uri in uris] == [[False], [True]]
 
 
 def kill_at(stack: Stack, step: str, *words: str) -> None:

@@ -340,6 +340,12 @@ def named_cluster(found: Sequence[Found], name: str) -> Found:
     return _usable(matching, f"the system {name} is in several places")
 
 
+def with_data(found: Sequence[Found], target: str) -> list[Found]:
+    """The clusters of that name that have something to restore."""
+    named = (each for each in found if each.cluster.target == target)
+    return [each for each in named if each.cluster.backups and each.cluster.state != "placeholder"]
+
+
 def only_cluster(
     found: Sequence[Found], target: str, where: str, moment: float | None = None
 ) -> Found:
@@ -347,8 +353,7 @@ def only_cluster(
 
     Of those that major upgrades made of one another it is the last, or the last until a `moment`.
     """
-    own = [one for one in found if one.cluster.target == target]
-    real = [one for one in own if one.cluster.backups and one.cluster.state != "placeholder"]
+    real = with_data(found, target)
     # The last one wins, so those that began after the moment go first.
     real.sort(key=lambda one: moment is None or (one.cluster.first or 0) <= moment)
     # A cluster that went on in another place is there as a whole, if it has a newer backup there.

@@ -196,13 +196,19 @@ def bring_back(
     if is_filling(file) and not chosen:
         if given:
             with open_session(file, command=RESTORE) as session:
-                goal: dict[str, Any] = {"moment": wanted.moment, "point": wanted.point}
-                goal["backup"] = wanted.backup or ""
+                source: dict[str, Any] = {}
                 if repositories_of(session, wanted.repository) == (wanted.repository,):
                     only = places.all_wanted(session)[str(wanted.repository)]
-                    goal |= {"place": places.position_of(session, only), "continues": False}
-                plans = session.journal.filling.load() or ()
-                session.journal.filling.write([replace(planned, **goal) for planned in plans])
+                    source = {"place": places.position_of(session, only), "continues": False}
+                meant = {target.name for target in targets(session, wanted.target)}
+                goal = {"moment": wanted.moment, "point": wanted.point, **source}
+                goal["backup"] = wanted.backup or ""
+                session.journal.filling.write(
+                    [
+                        replace(planned, **(goal if planned.target in meant else source))
+                        for planned in session.journal.filling.load() or ()
+                    ]
+                )
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
@@ -291,15 +297,22 @@ def _check_empty(session: Session, found: Sequence[Found]) -> None:
 def _choose_clusters(
     session: Session, found: Sequence[Found], wanted: Wanted, chosen: Sequence[str], where: str
 ) -> dict[str, Found]:
-    """The cluster whose data each target gets."""
-    only = wanted.target
+    """The cluster whose data each target gets. None that has backups comes back empty."""
+    asked = {target.name for target in targets(session, wanted.target)}
     named = (inventory.named_cluster(found, cluster_id) for cluster_id in chosen)
-    picked = {_target_of(session, candidate, only).name: candidate for candidate in named}
-    for target in targets(session, only):
-        if target.name not in picked:
-            folder = places.folder_name(session, target)
-            picked[target.name] = inventory.only_cluster(found, folder, where, wanted.moment)
+    picked = {_target_of(session, candidate, None).name: candidate for candidate in named}
+    for target in targets(session):
+        folder, moment = places.folder_name(session, target), _goal_of(target.name, wanted).moment
+        is_due = target.name in asked or inventory.with_data(found, folder)
+        if is_due and target.name not in picked:
+            picked[target.name] = inventory.only_cluster(found, folder, where, moment)
     return picked
+
+
+def _goal_of(name: str, wanted: Wanted) -> Wanted:
+    """If one target is named, the others get their latest data."""
+    is_meant = wanted.target in (None, name)
+    return wanted if is_meant else replace(wanted, moment=None, point=None, backup=None)
 
 
 def _target_of(session: Session, found: Found, only: str | None) -> Servers:
@@ -363,7 +376,7 @@ def _pending_restore(
     Of the stack's two repositories, one that is `named` is read alone, a `preferred` one first.
     """
     _check_version(session, only_target(session, name), found)
-    own, place = places.wanted(session), found.place
+    own, place, wanted = places.wanted(session), found.place, _goal_of(name, wanted)
     assert own is not None  # noqa: S101 - the stack has backups
     is_one_of_two = _repository_of(session, place) is not None
     # pgstead's own folder on a new computer gets a copy: the servers' user may not read the other.
