@@ -192,6 +192,13 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
             "commits",
             "bring a standby back, or see to its disk and network",
         )
+    if server.facts.get("anyone_acknowledges"):  # its Patroni lacks patroni/standby_names.py
+        yield Finding(
+            "any receiver of WAL may acknowledge commits, which a failover would lose",
+            "commits",
+            f"bring a standby back, then run `pgstead up {server.file}` and restart each Patroni",
+            key="acknowledgements",
+        )
 
 
 def _check_transactions(server: CheckedServer) -> Iterator[Finding]:

@@ -98,6 +98,8 @@ SELECT pg_is_in_recovery() AS standby,
       extract(epoch FROM now() - checksum_last_failure) AS seconds
     FROM pg_stat_database WHERE checksum_failures > 0) one) AS checksums,
   ARRAY(SELECT one FROM ({SLOTS_QUERY}) one) AS slots,
+  current_setting('synchronous_standby_names') LIKE '%*%'
+    AND (pg_stat_file('patroni.dynamic.json', true)).size > 0 AS anyone_acknowledges,
   EXISTS (SELECT FROM pg_subscription) AS subscribes,
   (SELECT extract(epoch FROM now()) - min(substring(roname FROM '^{OUTAGE_MARK}([0-9]+)$')::int8)
     FROM pg_replication_origin) AS import_outage,
