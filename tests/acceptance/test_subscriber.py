@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -15,6 +17,7 @@ import pytest
 from pgstead.drills.table import TABLE
 from support.ledger import Ledger, writing
 from support.members import Members, eventually, kill, members
+from support.released_backups import released_command
 from support.stack import UNTUNED, Stack, stack_in
 from support.subscriber import SLOT, Subscriber, subscribing
 
@@ -49,7 +52,9 @@ class Publisher:
 
 
 @contextmanager
-def publishing(folder: Path, version: int | None) -> Iterator[Publisher]:
+def publishing(
+    folder: Path, version: int | None, release: Sequence[str] | None = None
+) -> Iterator[Publisher]:
     platform: dict[str, object] = {"kind": "local"}
     if version:
         programs = Path(sys.prefix, f"postgresql-{version}/bin")
@@ -61,7 +66,7 @@ def publishing(folder: Path, version: int | None) -> Iterator[Publisher]:
         stack.write(
             {**UNTUNED, "postgres": postgres}, platform=platform, sentinel={"enabled": False}
         )
-        stack.up()
+        stack.run("up", "--yes", command=release)
         admin = stack.dsn("--admin", "--database", "app", "--with-password")
         with writing(stack.dsn()) as ledger:
             ledger.goes_on()  # the slot has changes that are older than the publication
@@ -143,10 +148,21 @@ def a_subscriber_that_keeps_failing_is_a_problem(cluster: Publisher) -> None:
     cluster.stack.becomes_whole(120)
 
 
+def last_restart(cluster: Publisher, standby: str) -> tuple[datetime, datetime]:
+    """When its server started, and when that began to stream."""
+    streams = "SELECT backend_start FROM pg_stat_activity WHERE backend_type = 'walreceiver'"
+    ask = partial(cluster.servers.one, standby)
+    return ask("SELECT pg_postmaster_start_time()"), ask(streams)
+
+
 def a_slot_that_the_subscriber_made_is_held_too(cluster: Publisher) -> None:
     servers, leader = cluster.servers, cluster.await_copies()
     servers.execute(leader, "SELECT pg_create_logical_replication_slot('own', 'pgoutput')")
     cluster.stack.up()
+    first, second = sorted(
+        last_restart(cluster, name) for name in servers.postgres if name != leader
+    )
+    assert first[1] < second[0], "both standbys were down at once"
     is_held = "SELECT failover FROM pg_replication_slots WHERE slot_name = 'own'"
     eventually(lambda: servers.one(leader, is_held) is True)
     assert cluster.stack.plan() == {}
@@ -228,3 +244,24 @@ def test_before_17_only_a_failover_that_skips_rows_is_a_problem(own_folder: Path
         (problem,) = (text for text in stack.status(code=1)["problems"] if SKIPPED in text)
         servers.execute(stack.leader(), problem.split("`")[1])
         assert SKIPPED not in str(stack.status())
+
+
+def test_a_stack_of_0_4_0_gets_the_same_by_one_rolling_restart(own_folder: Path) -> None:
+    if (old := released_command(own_folder, "85d1c211")) is None:
+        pytest.skip("this needs the project's history")
+    with publishing(own_folder, 17, old) as cluster:
+        stack, servers, leader = cluster.stack, cluster.servers, cluster.await_copies()
+        standbys = sorted(servers.postgres.keys() - {leader})
+        for standby in standbys:
+            kill(stack, standby)
+        eventually(lambda: "any receiver of WAL" in str(stack.status()["problems"]), 90)
+        stack.run("start", str(stack.file))
+        cluster.await_copies()
+        assert {stack.plan()[f"machine.{name}"]["action"] for name in standbys} == {"restart"}
+        stack.up()
+        assert stack.plan() == {}
+        leader = cluster.await_copies()
+        eventually(lambda: servers.one(leader, f"SELECT failover {OF_SLOT}") is True, 60)
+        cluster.subscriber.assert_agrees(cluster.ledger)
+        lose_a_leader_that_only_the_subscriber_hears(cluster)
+        cluster.subscriber.assert_agrees(cluster.ledger)

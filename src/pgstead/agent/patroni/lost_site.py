@@ -78,6 +78,7 @@ class SiteGate:
         self._ask_other_site()
         if self.forced <= self._timeline():
             return True
+        print(f"{self.other['name']} has a later timeline; asking etcd", file=sys.stderr)
         for _ in attempts(math.inf, 0.5):
             if os.getppid() != self.patroni:
                 break
