@@ -112,8 +112,9 @@ def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> 
     def accept(name: str, seen: Following) -> bool:
         way = seen.way
         returning = (
-            f"Roll {name} back to PostgreSQL {way.old}? After a write outage of some seconds,"
-            f" {way.follower} leads, and standbys and subscribers have to copy all data again."
+            f"Roll {name} back to PostgreSQL {way.old}? Then {way.follower} leads, and standbys and"
+            " subscribers have to copy all data again. Writes stop for some seconds; with strict"
+            " replication, they wait until the first standby has its copy."
         )
         staying = (
             f"Delete the data of PostgreSQL {way.old} on {way.follower}?"
