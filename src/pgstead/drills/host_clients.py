@@ -115,6 +115,8 @@ class HostLoad(Load):
         """End all clients; gives the time after which nothing more was sent from here."""
         ended = super().end()
         self.way.run(["rm", "-f", path(SETTINGS)])
+        with suppress(TimeoutError):  # a row that came after the table was read would count as lost
+            self.running.exception(DEADLINE)
         return ended
 
     def logs(self) -> tuple[Log, ...]:
