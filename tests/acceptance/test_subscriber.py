@@ -148,6 +148,27 @@ def a_subscriber_that_keeps_failing_is_a_problem(cluster: Publisher) -> None:
     cluster.stack.becomes_whole(120)
 
 
+def a_standby_that_lacks_the_slots_wal_keeps_running(cluster: Publisher) -> None:
+    """A long transaction keeps the slot's start where it is, although the subscriber reads on."""
+    stack, servers, leader = cluster.stack, cluster.servers, cluster.await_copies()
+    standby = min(servers.postgres.keys() - {leader})
+
+    def failed_advances() -> int:
+        log = stack.run("logs", str(stack.file), standby, "patroni", "--lines=5000").stdout
+        return log.count("Failed to advance")
+
+    with psycopg.connect(cluster.ledger.dsn) as long:
+        long.execute("CREATE TABLE unfinished ()")
+        servers.execute(leader, "SELECT pg_switch_wal()")
+        stack.run("rebuild", str(stack.file), standby, "--yes")
+        cluster.await_copies()
+        started, failed = last_restart(cluster, standby)[0], failed_advances()
+        eventually(lambda: failed_advances() > failed + 4, 120)
+        assert last_restart(cluster, standby)[0] == started
+        assert "lacks WAL" in str(stack.status())
+    eventually(lambda: "lacks WAL" not in str(stack.status()), 180)
+
+
 def last_restart(cluster: Publisher, standby: str) -> tuple[datetime, datetime]:
     """When its server started, and when that began to stream."""
     streams = "SELECT backend_start FROM pg_stat_activity WHERE backend_type = 'walreceiver'"
@@ -177,6 +198,11 @@ def test_a_subscriber_is_held_behind_the_standbys(own_folder: Path, version: int
         a_dead_standby_does_not_stall_it(cluster)
         a_silent_subscriber_keeps_its_session_but_delays_no_stop(cluster)
         a_subscriber_that_keeps_failing_is_a_problem(cluster)
+
+
+def test_copies_of_slots_restart_one_standby_at_a_time_and_none_in_vain(own_folder: Path) -> None:
+    with publishing(own_folder, 17) as cluster:
+        a_standby_that_lacks_the_slots_wal_keeps_running(cluster)
         a_slot_that_the_subscriber_made_is_held_too(cluster)
 
 

@@ -1,48 +1,63 @@
-"""Standbys take turns to copy a slot, for which Patroni restarts them. For Patroni's process.
+"""When a standby copies a slot, for which Patroni restarts it. For Patroni's process.
 
-The turn is a lock on the leader, which ends it by itself if the standby does not come back.
+Standbys take turns. Patroni also copies a slot again whenever the copy cannot advance for lack of
+WAL, and so would restart a new or rewound standby for as long as the subscriber is behind.
 """
 
 from __future__ import annotations
 
+import os
+import time
 from contextlib import ExitStack, suppress
 from typing import Any
 
 from pgstead.agent.patroni.wrapping import patroni_module, wrapping
 
-_BEGIN = """BEGIN READ ONLY, ISOLATION LEVEL READ COMMITTED;
-SET LOCAL idle_in_transaction_session_timeout = '30s'"""
+_PATIENCE_SECONDS = 60
+"""After that, the copy matters more than the commits that it delays."""
 
-# Any role may take an advisory lock, so only that of another standby counts.
-_HAS_TURN = """SELECT pg_catalog.pg_try_advisory_xact_lock(1885827956) OR NOT EXISTS (
-SELECT FROM pg_catalog.pg_locks JOIN pg_catalog.pg_stat_activity USING (pid)
-WHERE locktype = 'advisory' AND usename = current_user)"""
+_TAKE_TURN = """SELECT pg_catalog.pg_try_advisory_lock(1885827956),
+ARRAY(SELECT application_name FROM pg_catalog.pg_stat_replication),
+ARRAY(SELECT ARRAY[slot_name::text, pg_catalog.pg_walfile_name(restart_lsn)]
+FROM pg_catalog.pg_replication_slots)"""
+
+
+def _is_in_vain(data: str, slot: str, segment: str | None) -> bool:
+    """Whether there is a copy already, and a new one would lack its first segment, too."""
+    present = {file[8:] for file in os.listdir(f"{data}/pg_wal")}
+    has_wal = segment is not None and segment[8:] in present
+    return os.path.isdir(f"{data}/pg_replslot/{slot}") and not has_wal
+
+
+def _can_be_spared(name: str, cluster: Any, streaming: list[str]) -> bool:
+    """Whether as many others acknowledge commits as are needed, or as there can be."""
+    settings = patroni_module("global_config")
+    others = {member.name for member in cluster.members if not (member.nosync or member.nofailover)}
+    others -= {name, cluster.leader.name}
+    ready = others.intersection(streaming)
+    if settings.is_quorum_commit_mode:
+        ready = {*filter(cluster.sync.matches, ready)}
+    return len(ready) >= min(len(others), int(settings.synchronous_node_count))
 
 
 def copy_slots_in_turn() -> None:
-    handler, turn = patroni_module("postgresql").SlotsHandler, ExitStack()
-    was_voter = False
+    waits_since = 0.0
 
-    @wrapping(handler)
-    def copy_logical_slots(copy: Any, slots: Any, cluster: Any, *arguments: Any) -> None:
-        nonlocal was_voter
-        with suppress(Exception):  # the copy matters more than the order
-            turn.close()
-            was_voter = cluster.sync.matches(slots._postgresql.name)  # noqa: SLF001
-            cursor = turn.enter_context(slots._get_leader_connection_cursor(cluster.leader))  # noqa: SLF001
-            cursor.execute(_BEGIN)
-            cursor.execute(_HAS_TURN)
-            if not cursor.fetchone()[0]:
-                turn.close()
-                return  # Patroni tries again in its next round
-        copy(slots, cluster, *arguments)
-
-    @wrapping(handler)
-    def sync_replication_slots(sync: Any, slots: Any, cluster: Any, *arguments: Any) -> Any:
-        with suppress(Exception):
-            server = slots._postgresql  # noqa: SLF001
-            returns = was_voter and patroni_module("global_config").is_quorum_commit_mode
-            is_back = cluster.sync.matches(server.name) or not returns
-            if is_back and server.replication_state() == "streaming":
-                turn.close()
-        return sync(slots, cluster, *arguments)
+    @wrapping(patroni_module("postgresql").SlotsHandler)
+    def copy_logical_slots(copy: Any, slots: Any, cluster: Any, tags: Any, names: Any) -> None:
+        nonlocal waits_since
+        waits_since = waits_since or time.monotonic()
+        server = slots._postgresql  # noqa: SLF001
+        with ExitStack() as turn:
+            with suppress(Exception):  # Patroni reports a leader that does not answer
+                cursor = turn.enter_context(slots._get_leader_connection_cursor(cluster.leader))  # noqa: SLF001
+                cursor.execute(_TAKE_TURN)
+                has_turn, streaming, starts = cursor.fetchone()
+                if all(_is_in_vain(server.data_dir, name, dict(starts)[name]) for name in names):
+                    waits_since = 0.0
+                    return
+                may_stop = has_turn and _can_be_spared(server.name, cluster, streaming)
+                if not may_stop and time.monotonic() < waits_since + _PATIENCE_SECONDS:
+                    return  # Patroni tries again in its next round
+            waits_since = 0.0
+            copy(slots, cluster, tags, names)
