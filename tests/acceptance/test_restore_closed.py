@@ -94,6 +94,10 @@ def test_a_server_that_is_not_named_does_not_come_back_empty() -> None:
         for uri in uris:
             execute(uri, "CREATE ROLE witness")
         stack.run("destroy", "--yes", "--delete-data")
+        assert "in the future" in stack.run("restore", "--to=2999-01-01", "--yes", code=2).stderr
+        assert (
+            "before its first backup" in stack.run("restore", "--to=2020-01-01", code=None).stderr
+        )
         with trying(HAS_DATA, uris[1]) as seen:
             stack.run("restore", "--server", "db", "--to", moment, "--yes")
         assert False not in seen

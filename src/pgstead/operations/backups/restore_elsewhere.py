@@ -193,6 +193,7 @@ def bring_back(
     target. Raises `Refused` if it is not clear what to restore, or if the stack still has machines
     or data.
     """
+    wanted.check_moment()
     if is_filling(file) and not chosen:
         if given:
             with open_session(file, command=RESTORE) as session:
@@ -226,9 +227,7 @@ def bring_back(
         content = _newest_state((*found, *in_both), next(iter(picked.values())))
         _check_machines_gone(stack, file, content["stack_id"])
     for name, candidate in picked.items():
-        talk.say(
-            f"{name} gets the data of cluster {candidate.cluster.id}: {candidate.cluster.in_words}"
-        )
+        _announce(name, candidate, _goal_of(name, wanted), talk)
     if not accept(content):
         return ()
     if is_lost:
@@ -245,6 +244,13 @@ def bring_back(
         session.materials.save()
         session.journal.filling.write(lost)
     return finish(file, talk)
+
+
+def _announce(name: str, found: Found, wanted: Wanted, talk: Talk) -> None:
+    cluster = found.cluster
+    talk.say(f"{name} gets the data of cluster {cluster.id} at {wanted.goal}: {cluster.in_words}")
+    if wanted.moment is not None and wanted.moment < (cluster.first or 0):
+        talk.asking.warn(("that is before its first backup, unless another repository has one",))
 
 
 def _prefer_versions(session: Session, picked: Mapping[str, Found]) -> None:

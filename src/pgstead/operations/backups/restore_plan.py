@@ -64,6 +64,17 @@ class Wanted:
     repository: str | None = None
     """`first` or `second`, to read only that one; by default the first one that can serve."""
 
+    def check_moment(self) -> None:
+        if self.moment is not None and self.moment > time.time():
+            raise SpecError(f"{shown(self.moment)} is in the future")
+
+    @property
+    def goal(self) -> str:
+        """The recovery target, in words."""
+        if self.point is not None:
+            return f"the restore point {self.point}"
+        return "the end of the archive" if self.moment is None else shown(self.moment)
+
 
 @dataclass(frozen=True, slots=True)
 class Restoring:
@@ -126,9 +137,7 @@ class Restoring:
     @property
     def goal(self) -> str:
         """The recovery target, in words."""
-        if self.point is not None:
-            return f"the restore point {self.point}"
-        return "the end of the archive" if self.moment is None else shown(self.moment)
+        return Wanted(self.moment, self.point).goal
 
 
 Restores = tuple[Restoring, ...]
@@ -142,8 +151,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     """
     now = time.time()
     target = only_target(session, wanted.target or (before.target if before else None))
-    if wanted.moment is not None and wanted.moment > now:
-        raise SpecError(f"{shown(wanted.moment)} is in the future")
+    wanted.check_moment()
     machine = before.machine if before else machine_to_restore(target)
     read = Source(wanted.system, wanted.place)
     if before and before.system and not wanted.system:
