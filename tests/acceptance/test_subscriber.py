@@ -275,6 +275,7 @@ def test_before_17_only_a_failover_that_skips_rows_is_a_problem(own_folder: Path
 def test_a_stack_of_0_4_0_gets_the_same_by_one_rolling_restart(own_folder: Path) -> None:
     if (old := released_command(own_folder, "85d1c211")) is None:
         pytest.skip("this needs the project's history")
+    own_folder.chmod(0o755)  # the servers' user runs that release's code
     with publishing(own_folder, 17, old) as cluster:
         stack, servers, leader = cluster.stack, cluster.servers, cluster.await_copies()
         standbys = sorted(servers.postgres.keys() - {leader})

@@ -6,6 +6,7 @@ import os
 from contextlib import suppress
 
 from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
+from pgstead.agent.patroni.own_timeline import share_timeline_queries
 from pgstead.agent.patroni.slot_copies import copy_slots_in_turn
 from pgstead.agent.patroni.sockets import change_sockets
 from pgstead.agent.patroni.standby_names import name_only_members
@@ -15,8 +16,13 @@ from pgstead.agent.patroni.wrapping import patroni_module
 if __name__ == "__main__":
     os.environ.pop("PYTHONPATH", None)  # PostgreSQL and the hooks would inherit it
     change_sockets()
-    changes = (name_only_members, copy_failover_slots, copy_slots_in_turn, stop_without_subscribers)
-    for change in changes:
+    for change in (
+        name_only_members,
+        copy_failover_slots,
+        copy_slots_in_turn,
+        stop_without_subscribers,
+        share_timeline_queries,
+    ):
         with suppress(ImportError, AttributeError):  # another program of the unit, or version
             change()
     if os.access("/dev/watchdog", os.W_OK):
