@@ -62,6 +62,18 @@ def pgbouncer(suite: str, folder: Path) -> Path:
     return wrapper
 
 
+def haproxy(suite: str) -> list[str]:
+    """The words that run that suite's HAProxy. The test is skipped where it cannot be had."""
+    needed = ("libc6", "libssl3t64", "libzstd1", "libpcre2-8-0", "libjemalloc2", "liblua5.4-0")
+    with _or_skipped(suite):
+        root = _unpacked(suite, ("haproxy", *needed))
+        (libraries,) = root.glob("usr/lib/*-linux-gnu")
+        (loader,) = libraries.glob("ld-linux*")
+        words = [str(loader), "--library-path", str(libraries), f"{root}/usr/sbin/haproxy"]
+        _run([*words, "-v"], root)
+        return words
+
+
 def program(name: str, package: str) -> list[str]:
     """The words that run a server's program: the installed one, or one of this system's release.
 

@@ -112,10 +112,10 @@ def test_fast_checks_that_cut_sessions(make: Make, balancer: Tree) -> None:
     }
     timeouts = {"connect": "1s", "check": "2s", "idle": "24h"}
     machine = make(_with(balancer, checks=checks, timeouts=timeouts))
-    line = (
-        "default-server inter 1s fastinter 300ms downinter 300ms fall 3 rise 1"
-        " on-marked-down shutdown-sessions"
-    )
+    line = "default-server inter 1s fastinter 300ms downinter 300ms fall 3 rise 1"
+    files = {file.path: file.content for file in machine.software.files}
+    assert "on-marked-down shutdown-sessions" in files["/etc/haproxy/haproxy.cfg"]
+    assert "SERVER_DOWN" in files["/etc/haproxy/sessions.lua"]
     told = ("connect 1s", "check 2s", "client 24h", "server 24h")
     assert {line, *(f"timeout {each}" for each in told)} <= set(_sections(machine)["defaults"])
     assert machine.warnings == ()

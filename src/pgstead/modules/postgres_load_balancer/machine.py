@@ -76,6 +76,7 @@ GRACE = "/etc/haproxy/grace.lua"
 CHECKS = "/etc/haproxy/checks.lua"
 READERS = "/etc/haproxy/readers.lua"
 ROUTE = "/etc/haproxy/route.lua"
+SESSIONS = "/etc/haproxy/sessions.lua"
 LEADER = "/etc/haproxy/leader.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
@@ -229,6 +230,10 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
         handover=hands_over,
         suspends_checks=suspends_checks,
     )
+    if is_current:
+        # Ends the sessions of a server that is down.
+        cut = haproxy.checks.shutdown_sessions_on_marked_down
+        yield _lua(SESSIONS, admin_socket=path(ADMIN_SOCKET), cut=cut)
     if suspends_checks:
         # Spares the members the checks that can only fail.
         yield _lua(CHECKS)
@@ -256,7 +261,7 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
         )
     if context.balancers != 1:
         # Leaves a leader which is out of reach to the other load balancers.
-        yield _lua(ROUTE, suspends_checks=suspends_checks)
+        yield _lua(ROUTE, suspends_checks=suspends_checks, has_sessions=is_current)
     if hands_over:
         # Lets a handover hold new writers, and then name the new leader.
         yield _lua(LEADER, socket=path(HANDOVER_SOCKET), checked=checked, longest=PAUSE_SECONDS)
@@ -323,6 +328,7 @@ def _configuration(
         check_server += f" {RESUMED}"
         if haproxy.timings.downinter < haproxy.timings.inter:
             read_downinter = haproxy.checks.inter
+    cut = haproxy.checks.shutdown_sessions_on_marked_down
     return render(
         "pgstead.modules.postgres_load_balancer",
         "haproxy.cfg.j2",
@@ -350,7 +356,8 @@ def _configuration(
         pooler_script=path(POOLER_SCRIPT),
         pooler_socket=path(POOLER_SOCKET),
         pooler_seconds=2 * LOGIN_SECONDS,  # the pooler gives up first
-        check_options=_check_options(haproxy),
+        check_options=_check_options(haproxy, cut=cut and SESSIONS not in scripts),
+        cut_by_script=cut and SESSIONS in scripts,
         bind_options=f" tcp-ut {tcp.user_timeout}ms" if tcp.user_timeout else "",
         held_seconds=HELD_SECONDS,
         retries=_retries(haproxy),
@@ -404,13 +411,13 @@ def _retries(haproxy: HAProxy) -> int:
     return max(int(HELD_SECONDS / pause) - 1, 0) if pause else 0
 
 
-def _check_options(haproxy: HAProxy) -> str:
+def _check_options(haproxy: HAProxy, *, cut: bool) -> str:
     checks = haproxy.checks
     words = [f"inter {checks.inter}"]
     words += [f"fastinter {checks.fastinter}"] if checks.fastinter else []
     words += [f"downinter {checks.downinter}"] if checks.downinter else []
     words += [f"fall {checks.fall}", f"rise {checks.rise}"]
-    if checks.shutdown_sessions_on_marked_down:
+    if cut:
         words.append("on-marked-down shutdown-sessions")
     if haproxy.tcp.user_timeout:
         words.append(f"tcp-ut {haproxy.tcp.user_timeout}ms")

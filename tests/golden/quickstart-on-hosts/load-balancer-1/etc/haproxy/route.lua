@@ -52,7 +52,7 @@ local function try(name, server, stats)
     core.Warning("no clients for " .. name .. ": its Patroni answers, but its PostgreSQL is out of reach")
     server:set_weight("0")
   end
-  if failures[name] >= 3 then server:shut_sess() end
+  if failures[name] >= 3 then end_sessions("primary", name) end
 end
 
 core.register_task(function()
