@@ -206,6 +206,29 @@ def test_copies_of_slots_restart_one_standby_at_a_time_and_none_in_vain(own_fold
         a_slot_that_the_subscriber_made_is_held_too(cluster)
 
 
+def test_a_rewound_member_keeps_the_wal_of_a_subscriber_that_is_away(own_folder: Path) -> None:
+    with publishing(own_folder, 17) as cluster:
+        stack, servers, former = cluster.stack, cluster.servers, cluster.await_copies()
+        usual = servers.setting(former, "wal_keep_size")
+        with cluster.subscriber.paused():
+            for _ in range(12):  # more than `wal_keep_size`
+                cluster.ledger.goes_on()
+                servers.execute(former, "SELECT pg_switch_wal()")
+            cluster.ledger.goes_on()
+            for pid in servers.one(former, "SELECT array_agg(pid) FROM pg_stat_replication"):
+                psutil.Process(pid).suspend()
+            servers.execute(former, "CHECKPOINT")  # which no standby gets
+            kill(stack, former)
+            cluster.ledger.goes_on()
+            cluster.restart(former)
+            cluster.await_copies()
+            assert "pg_rewind" in stack.run("logs", str(stack.file), former, "--lines=5000").stdout
+            assert "lacks WAL" not in str(stack.status())
+            stack.run("switchover", str(stack.file), "--to", former, "--yes")
+        cluster.subscriber.assert_agrees(cluster.ledger)
+        assert servers.setting(former, "wal_keep_size") == usual
+
+
 def test_an_accepted_loss_puts_a_held_subscriber_in_doubt(own_folder: Path) -> None:
     with publishing(own_folder, 17) as cluster:
         stack, leader = cluster.stack, cluster.await_copies()
@@ -284,7 +307,7 @@ def test_a_stack_of_0_4_0_gets_the_same_by_one_rolling_restart(own_folder: Path)
         eventually(lambda: "any receiver of WAL" in str(stack.status()["problems"]), 90)
         stack.run("start", str(stack.file))
         cluster.await_copies()
-        assert {stack.plan()[f"machine.{name}"]["action"] for name in standbys} == {"restart"}
+        assert "restart" in str(stack.plan()[f"machine.{leader}"])
         stack.up()
         assert stack.plan() == {}
         leader = cluster.await_copies()

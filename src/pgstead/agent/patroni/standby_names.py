@@ -29,6 +29,7 @@ class _Settings:
     def __init__(self) -> None:
         self.written: dict[str, Any] = {}
         self.streaming: Collection[str] = ()
+        self._kept_megabytes = 0
         self._roster: dict[str, Any] = {"addresses": (), "never_lead": ()}
 
     def of(self, server: Any) -> dict[str, Any]:
@@ -47,7 +48,17 @@ class _Settings:
         holds = server.major_version >= HOLDS_SINCE and SUBSCRIBERS not in given
         if holds and str(parameters.get("wal_level")).lower() == "logical":
             settings[SUBSCRIBERS] = ",".join(self._slots(server, names))
+        if self._kept_megabytes:
+            settings["wal_keep_size"] = self._kept_megabytes
         return settings
+
+    def keep_wal_for(self, data: str, slots: Collection[str]) -> None:
+        """pg_rewind brings a slot's WAL, which the restartpoint before its copy would remove."""
+        if all(os.path.isdir(f"{data}/pg_replslot/{slot}") for slot in slots):
+            self._kept_megabytes = 0
+        elif not self._kept_megabytes:  # a limit, in case the copy keeps failing
+            present = sum(file.stat().st_size for file in os.scandir(f"{data}/pg_wal"))
+            self._kept_megabytes = 1024 + (present >> 20)
 
     def _slots(self, server: Any, names: Collection[str]) -> list[str]:
         """Before PostgreSQL 17.7, parallel queries fail if one of these slots does not exist."""
@@ -86,6 +97,7 @@ def name_only_members() -> None:
         """Patroni ends each round with this, and knows no reason to write the file."""
         to_copy, server = sync(slots, *arguments), slots._postgresql  # noqa: SLF001
         with suppress(Exception):  # the server is down or its disk is full: the next round tries
+            settings.keep_wal_for(server.data_dir, to_copy)
             settings.streaming = [row["application_name"] for row in server.pg_stat_replication()]
             if settings.of(server) != settings.written:
                 server.config.write_postgresql_conf()
