@@ -10,7 +10,7 @@ from xml.etree import ElementTree as ET
 
 import libvirt
 
-from pgstead.errors import PgsteadError
+from pgstead.errors import NotReady, PgsteadError
 from pgstead.image.cache import usual_image
 from pgstead.image.tools import require_rights, require_tools
 from pgstead.platforms.libvirt.drivers.lxc import fill
@@ -63,10 +63,13 @@ def cut_power(daemon: Libvirtd, domain: Any) -> None:
     """
     interface = ET.fromstring(domain.XMLDesc()).find("devices/interface/target").get("dev")
     # A container's id is that of the process whose only child is its init.
-    script = 'ip link set "$0" down && kill -KILL $(cat /proc/$1/task/$1/children)'
+    script = 'ip link set "$0" down && xargs -r kill -KILL </proc/$1/task/$1/children'
     daemon.inside(["sh", "-c", script, interface, str(domain.ID())])
     with suppress(libvirt.libvirtError):  # a transient domain is gone once it has ended
-        wait(lambda: not domain.isActive(), deadline=60, what="the end of the container")
+        try:
+            wait(lambda: not domain.isActive(), deadline=10, what="the end of the container")
+        except NotReady:  # libvirt's own process can outlive the init
+            domain.destroy()
 
 
 def platform(daemon: Libvirtd, image: str) -> dict[str, Any]:
