@@ -218,6 +218,7 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
     checked = "primary_checks" if haproxy.members else "primary"
     hands_over = is_current and haproxy.statistics.enabled
     suspends_checks = is_current and haproxy.read_only.enabled and bool(haproxy.members)
+    connecting = (_retries(haproxy) + 1) * seconds(haproxy.timeouts.connect)
     # Keeps what HAProxy itself does not keep across a reload, and closes ports.
     yield _lua(
         RELOAD,
@@ -225,6 +226,7 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
         states=path(STATES),
         checked=checked,
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
+        connecting_seconds=round(connecting, 1) if is_current else 0,
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
         handover=hands_over,

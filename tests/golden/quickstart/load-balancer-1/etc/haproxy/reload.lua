@@ -97,11 +97,13 @@ core.register_init(function()
 end)
 
 core.register_task(function()
+  -- An old worker cannot list its sessions (sessions.lua), so it waits until none is connecting.
+  local seconds_left = core.event_sub and 3.0 or 0
   while true do
     local rows = servers()
     local old = tostring(core.get_info().Stopping) == "1"
     if #rows > 0 and not old then keep(rows) end
-    if old then cut(rows) end
+    if old and seconds_left <= 0 then cut(rows) elseif old then seconds_left = seconds_left - PAUSE end
     core.sleep(PAUSE)
   end
 end)

@@ -5,6 +5,7 @@
 local SOCKET = [==[@{path:/run/haproxy/admin.sock}]==]
 local ESTABLISHED = 8 -- in "show sess"; the states before it are those of connecting
 local BATCH = 200 -- commands in one line
+local PATIENCE = 4 -- unanswered questions, after which all sessions are ended
 
 local function ask(command)
   local socket = core.tcp()
@@ -17,9 +18,12 @@ end
 -- For a server that gets no new clients. It gives up once that has changed.
 function end_sessions(backend, name)
   local server, place = core.backends[backend].servers[name], " be=" .. backend .. " srv=" .. name .. " "
+  local silences = 0
   while server:get_stats().scur > 0 do
-    local commands, is_connecting = {}, false
-    for line in ask("show sess"):gmatch("[^\n]+") do
+    local sessions = ask("show sess")
+    if sessions == "" then silences = silences + 1 end
+    local commands, is_connecting = {}, sessions == "" and silences < PATIENCE
+    for line in sessions:gmatch("[^\n]+") do
       local state = line:find(place, 1, true) and tonumber(line:match(" scb=%[(%d+)"))
       is_connecting = is_connecting or state and state < ESTABLISHED
       if state == ESTABLISHED then commands[#commands + 1] = "shutdown session " .. line:match("^%w+") end
