@@ -66,6 +66,8 @@ def joined(
     used = {module for module, file in files.items() if file.needed}
     if inherits:
         _drop_inherited_imports(files)
+        for file in files.values():
+            _drop_lone_docstrings(file)
     codes = {module: file.code(keeps_lines=keeps_lines) for module, file in files.items()}
     loads = (
         f"_load({module!r}, {_quoted(code)}{', True' * (module == module_of(main))})\n"
@@ -121,6 +123,16 @@ def _drop_inherited_imports(files: dict[str, _File]) -> None:
                 origins[name] = origin
             if file.names.isdisjoint(_defined(statement)):
                 file.needed.remove(statement)
+
+
+def _drop_lone_docstrings(file: _File) -> None:
+    for node in (node for statement in file.needed for node in ast.walk(statement)):
+        if isinstance(node, ast.FunctionDef | ast.ClassDef) and len(node.body) == 1:
+            (body,) = node.body
+            if ast.get_docstring(node):
+                for number in _span(body):
+                    file.lines[number] = ""
+                file.lines[body.lineno - 1] = " " * body.col_offset + "pass"
 
 
 def _is_run(statement: ast.stmt, *, named: bool, main: bool) -> bool:

@@ -347,7 +347,7 @@ def _with_site(
     """
     folder = f"{SCRIPTS}/patroni-site"
     module = f"{folder}/sitecustomize.py"
-    files = {module: agent.source("patroni/customization.py")}
+    files = {module: agent.joined("patroni/customization.py", inherits=context.in_user_data)}
     recorded = context.recorded_values(f"machine.{variables.name}")
     level = str(variables.postgres.given_parameters.get("wal_level")).lower()
     has_receivers = variables.postgres.slots or level == "logical" or context.other_site

@@ -88,7 +88,7 @@ class Archive:
 def archive_of(files: Sequence[File]) -> Archive:
     whole = io.BytesIO()
     with tarfile.open(fileobj=whole, mode="w", format=tarfile.USTAR_FORMAT) as archive:
-        for file in files:
+        for file in sorted(files, key=lambda file: file.content):  # similar ones compress better
             entry, content = tarfile.TarInfo(file.path.lstrip("/")), file.content.encode()
             entry.size, entry.mode = len(content), file.mode
             archive.addfile(entry, io.BytesIO(content))

@@ -117,7 +117,9 @@ def _archive(machine: Machine, data_ids: Sequence[str]) -> Archive:
 
 
 def shortened(file: File) -> File:
-    """A script without pgstead's own comments."""
+    """A script, or a part of Patroni's configuration, without pgstead's own comments."""
+    if re.fullmatch(r"/etc/patroni/\w+\.yml", file.path):
+        return replace(file, content=re.sub(r"\A(#.*\n)+", "", file.content))
     if not file.content.startswith("#!"):
         return file
     lines = file.content.splitlines(keepends=True)
