@@ -10,6 +10,7 @@ import re
 import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from typing import Any
 
 from pgstead.agent.common.wal import WalEnd, parse_lsn, timeline_of
@@ -59,6 +60,8 @@ class _Succession:
         self._roster = roster_from(settings["roster"])
         self._led_at = time.monotonic()
         """When a member last had the leader key."""
+        self._down_since: dict[int, float] = {}
+        """By term: since when the server of a member that is to be promoted has not run."""
         self._awaited: tuple[str, ...] = ()
         self._was_settled = False
 
@@ -71,6 +74,12 @@ class _Succession:
         leader, own = view.members.get(view.leader), view.members.get(self._member.name)
         if view.leader:
             self._led_at = now
+        # Patroni keeps the key for ever if only the former leader could take over.
+        is_due = view.cluster.sync and view.cluster.sync.leader != view.leader
+        since = self._down_since.get(view.term, now)
+        self._down_since = {view.term: since} if is_due and leader and not leader.running else {}
+        if self._down_since and now - since > view.cluster.ttl:
+            view = replace(view, unfit={**view.unfit, view.leader: ""})
         if not view.cluster.is_strict:
             self._wait_for(())
         elif is_holder_stuck(view):
