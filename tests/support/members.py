@@ -180,6 +180,12 @@ def kill(stack: Stack, machine: str) -> None:
     psutil.wait_procs(list(found.values()), timeout=10)
 
 
+def power_off(stack: Stack, *machines: str) -> None:
+    with session_of(stack) as session:
+        for name in machines:
+            session.platform.power_off(name, session.platform.power(name).boot)
+
+
 def eventually(
     true: Callable[[], bool], seconds: float = 20.0, *, seen: Callable[[], object] = lambda: ""
 ) -> None:

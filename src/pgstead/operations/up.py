@@ -11,6 +11,7 @@ from pathlib import Path
 
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
 from pgstead.clusters.groups import api
+from pgstead.clusters.patroni.leaving_members import count_leaving
 from pgstead.clusters.pooler.provider import await_logins
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
@@ -283,6 +284,7 @@ def _rounds(
             made = planning.make(session, recreate=recreate)
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
+            count_leaving(session.live_groups, made)
             with etcd_recreation.restarts_afterwards(session, made):
                 apply(made, replace(run, leaders=lambda: planning.leaders(session)))
             changed.extend(change.address for change in made.pending)

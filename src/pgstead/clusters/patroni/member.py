@@ -24,6 +24,7 @@ from pgstead.clusters.groups import (
 from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.leaving_members import stop_counting
 from pgstead.clusters.patroni.settings import NO_SLOTS_TTL, SLOTS_TTL
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.postgres import lost_password
@@ -213,6 +214,7 @@ class PatroniMachines:
 
     def _forget(self, scope: PatroniScope, place: RecordedMember) -> None:
         """Delete its key, which would expire only after Patroni's ttl; its processes are gone."""
+        stop_counting(self.groups, scope, place.name)
         cluster = self.groups.etcd.get(place.etcd_cluster)
         if cluster is not None:
             with suppress(ClientError):

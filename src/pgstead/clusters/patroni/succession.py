@@ -56,7 +56,7 @@ class Succession:
 
 def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
     """Raises `ClientError` if etcd does not answer."""
-    seen = _with_reports(_read_view(groups, scope), scope)
+    seen = _with_reports(read_view(groups, scope), scope)
     if "config" in seen.view.keys or not seen.reports:
         return seen
     # A new etcd gets the configuration from the first member that has the leader key.
@@ -69,7 +69,7 @@ def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
 
 def is_held_for_recovery(groups: Groups, scope: PatroniScope) -> bool:
     """Raises `ClientError` if etcd does not answer."""
-    return _read_view(groups, scope).is_recovering
+    return read_view(groups, scope).is_recovering
 
 
 def read_awaited(groups: Groups) -> tuple[str, ...]:
@@ -77,13 +77,13 @@ def read_awaited(groups: Groups) -> tuple[str, ...]:
     awaited: list[str] = []
     for scope in groups.patroni.values():
         with suppress(ClientError):
-            if lacks_leader(view := _read_view(groups, scope)):
+            if lacks_leader(view := read_view(groups, scope)):
                 seen = _with_reports(view, scope)
                 awaited += awaited_members(view, seen.roster, seen.reports)
     return tuple(awaited)
 
 
-def _read_view(groups: Groups, scope: PatroniScope) -> EtcdView:
+def read_view(groups: Groups, scope: PatroniScope) -> EtcdView:
     stored = etcd_of(groups, scope).range(scope.prefix)
     keys = {
         entry.key.removeprefix(scope.prefix): EtcdValue(
