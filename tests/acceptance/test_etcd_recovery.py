@@ -16,7 +16,7 @@ from pgstead.agent.daemon.keys import TIMELINE_KEYS
 from pgstead.engine.resource import Data
 from pgstead.errors import ClientError
 from support import killer
-from support.members import eventually, members, processes, session_of
+from support.members import eventually, members, power_off, processes, session_of
 from support.processes import suspended
 from support.stack import Stack, stack_in
 
@@ -26,12 +26,6 @@ pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)
 def layout(*, etcd: int, postgres: int) -> dict[str, object]:
     counts = {"etcd": etcd, "postgres": postgres, "load_balancer": 0}
     return {kind: {"members": count} for kind, count in counts.items()}
-
-
-def power_off(stack: Stack, *machines: str) -> None:
-    with session_of(stack) as session:
-        for name in machines:
-            session.platform.power_off(name, session.platform.power(name).boot)
 
 
 def power_on(stack: Stack, machine: str) -> None:
@@ -153,11 +147,14 @@ def test_a_stale_survivor_waits_and_gets_the_rows_of_the_archive(
         stack.becomes_whole(180)
 
 
-def test_a_former_leader_that_thaws_does_not_lead_on_a_new_etcd(own_folder: Path) -> None:
+@pytest.mark.parametrize("by_command", [True, False])
+def test_a_former_leader_that_thaws_does_not_lead_on_a_new_etcd(
+    own_folder: Path, *, by_command: bool
+) -> None:
+    """No command compares the members if their etcd belongs to another stack."""
     with stack_in(own_folder, "t-thawed") as stack:
         stack.write(layout(etcd=1, postgres=3))
         stack.up()
-        stop_sentinel(stack)
         servers, former = members(stack), stack.leader()
         others = servers.postgres.keys() - {former}
 
@@ -171,13 +168,23 @@ def test_a_former_leader_that_thaws_does_not_lead_on_a_new_etcd(own_folder: Path
                 return servers.one(former, "SELECT pg_is_in_recovery()") is True
             return False
 
+        (scope,) = servers.groups.patroni.values()
+        if not by_command:
+            servers.etcd.delete_prefix(scope.prefix)
+            eventually(lambda: bool(servers.etcd.range(f"{scope.prefix}sync")), 60)
+            stack.becomes_whole(180)
+            assert (stack.leader(), servers.timeline(former)) == (former, 1), "it is the newest"
+        stop_sentinel(stack)
         with ExitStack() as others_frozen:
             with frozen(former):
                 servers.execute(next_leader(stack, *others), "CREATE TABLE later AS SELECT 1")
                 others_frozen.enter_context(frozen(*others))
-                lose(stack, "etcd-1")
-                words = ("up", str(stack.file), "--yes", "--recreate", f"etcd.{stack.name}")
-                assert "has no leader" in " ".join(stack.run(*words, code=1).stderr.split())
+                if by_command:
+                    lose(stack, "etcd-1")
+                    words = ("up", str(stack.file), "--yes", "--recreate", f"etcd.{stack.name}")
+                    assert "has no leader" in " ".join(stack.run(*words, code=1).stderr.split())
+                else:
+                    servers.etcd.delete_prefix(scope.prefix)
             eventually(has_stepped_down, 90)
         stack.up()
         stack.becomes_whole(180)

@@ -6,6 +6,8 @@ import os
 from contextlib import suppress
 
 from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
+from pgstead.agent.patroni.first_segments import mend_first_segments
+from pgstead.agent.patroni.forgotten_primary import compare_forgotten_primary
 from pgstead.agent.patroni.own_timeline import share_timeline_queries
 from pgstead.agent.patroni.slot_copies import copy_slots_in_turn
 from pgstead.agent.patroni.sockets import change_sockets
@@ -18,6 +20,8 @@ if __name__ == "__main__":
     change_sockets()
     for change in (
         name_only_members,
+        compare_forgotten_primary,
+        mend_first_segments,
         copy_failover_slots,
         copy_slots_in_turn,
         stop_without_subscribers,

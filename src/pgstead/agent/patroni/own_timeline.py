@@ -19,8 +19,12 @@ def share_timeline_queries() -> None:
     def replica_cached_timeline(ask: Any, server: Any, *arguments: Any) -> Any:
         nonlocal answers
         before = answers
-        with asking:
+        if not asking.acquire(timeout=3):  # Patroni's loop must not hang with a request
+            return None
+        try:
             if answers == before:
                 ask(server, *arguments)
                 answers += 1
             return server._cached_replica_timeline  # noqa: SLF001
+        finally:
+            asking.release()

@@ -1,7 +1,7 @@
 """When a standby copies a slot, for which Patroni restarts it. For Patroni's process.
 
 Standbys take turns. Patroni also copies a slot again whenever the copy cannot advance for lack of
-WAL, and so would restart a new or rewound standby for as long as the subscriber is behind.
+WAL, and so would restart a new or rebuilt standby for as long as the subscriber is behind.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import time
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from pgstead.agent.patroni.wrapping import patroni_module, wrapping
+from pgstead.agent.patroni.wrapping import has_slot, patroni_module, wrapping
 
 _PATIENCE_SECONDS = 60
 """After that, the copy matters more than the commits that it delays."""
@@ -22,11 +22,11 @@ ARRAY(SELECT ARRAY[slot_name::text, pg_catalog.pg_walfile_name(restart_lsn)]
 FROM pg_catalog.pg_replication_slots)"""
 
 
-def _is_in_vain(data: str, slot: str, segment: str | None) -> bool:
+def _is_in_vain(server: Any, slot: str, segment: str | None) -> bool:
     """Whether there is a copy already, and a new one would lack its first segment, too."""
-    present = {file[8:] for file in os.listdir(f"{data}/pg_wal")}
+    present = {file[8:] for file in os.listdir(f"{server.data_dir}/pg_wal")}
     has_wal = segment is not None and segment[8:] in present
-    return os.path.isdir(f"{data}/pg_replslot/{slot}") and not has_wal
+    return has_slot(server, slot) and not has_wal
 
 
 def _can_be_spared(name: str, cluster: Any, streaming: list[str]) -> bool:
@@ -53,7 +53,7 @@ def copy_slots_in_turn() -> None:
                 cursor = turn.enter_context(slots._get_leader_connection_cursor(cluster.leader))  # noqa: SLF001
                 cursor.execute(_TAKE_TURN)
                 has_turn, streaming, starts = cursor.fetchone()
-                if all(_is_in_vain(server.data_dir, name, dict(starts)[name]) for name in names):
+                if all(_is_in_vain(server, name, dict(starts)[name]) for name in names):
                     waits_since = 0.0
                     return
                 may_stop = has_turn and _can_be_spared(server.name, cluster, streaming)

@@ -12,14 +12,12 @@ dropped that one.
 
 from __future__ import annotations
 
-import json
 import os
-import sys
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from pgstead.agent.patroni.wrapping import patroni_module, wrapping
+from pgstead.agent.patroni.wrapping import has_slot, patroni_module, read_roster, wrapping
 from pgstead.agent.postgres.standby_settings import COMMITS, HOLDS_SINCE, SUBSCRIBERS, any_of
 
 
@@ -30,7 +28,6 @@ class _Settings:
         self.written: dict[str, Any] = {}
         self.streaming: Collection[str] = ()
         self._kept_megabytes = 0
-        self._roster: dict[str, Any] = {"addresses": (), "never_lead": ()}
 
     def of(self, server: Any) -> dict[str, Any]:
         cluster, given = patroni_module("global_config"), server.config.get("parameters")
@@ -40,9 +37,7 @@ class _Settings:
         # A Patroni that finds its server running loses what a role's setting hides from it.
         settings = {name: given[name] for name in ("wal_sender_timeout",) if name in given}
         if names & {"*", server.name} or (is_strict and not names):
-            with suppress(OSError, ValueError), open(f"{sys.argv[1]}/hooks.json", "rb") as file:
-                self._roster = json.load(file)["roster"]
-            names = {*self._roster["addresses"]} - {server.name}
+            names = {*read_roster()["addresses"]} - {server.name}
             settings[COMMITS] = any_of({*names, server.name})
             names = names.intersection(self.streaming) or names
         holds = server.major_version >= HOLDS_SINCE and SUBSCRIBERS not in given
@@ -52,21 +47,20 @@ class _Settings:
             settings["wal_keep_size"] = self._kept_megabytes
         return settings
 
-    def keep_wal_for(self, data: str, slots: Collection[str]) -> None:
+    def keep_wal_for(self, server: Any, slots: Collection[str]) -> None:
         """pg_rewind brings a slot's WAL, which the restartpoint before its copy would remove."""
-        if all(os.path.isdir(f"{data}/pg_replslot/{slot}") for slot in slots):
+        if all(has_slot(server, slot) for slot in slots):
             self._kept_megabytes = 0
         elif not self._kept_megabytes:  # a limit, in case the copy keeps failing
-            present = sum(file.stat().st_size for file in os.scandir(f"{data}/pg_wal"))
+            present = sum(file.stat().st_size for file in os.scandir(f"{server.data_dir}/pg_wal"))
             self._kept_megabytes = 1024 + (present >> 20)
 
     def _slots(self, server: Any, names: Collection[str]) -> list[str]:
         """Before PostgreSQL 17.7, parallel queries fail if one of these slots does not exist."""
-        if server.name in self._roster["never_lead"]:
+        if server.name in read_roster()["never_lead"]:
             return []
         slots = sorted(map(patroni_module("dcs").slot_name_from_member_name, names))
-        folder = f"{server.data_dir}/pg_replslot"
-        return [slot for slot in slots if os.path.isdir(f"{folder}/{slot}")] or slots
+        return [slot for slot in slots if has_slot(server, slot)] or slots
 
 
 def _names_in(setting: str | None) -> set[str]:
@@ -97,7 +91,7 @@ def name_only_members() -> None:
         """Patroni ends each round with this, and knows no reason to write the file."""
         to_copy, server = sync(slots, *arguments), slots._postgresql  # noqa: SLF001
         with suppress(Exception):  # the server is down or its disk is full: the next round tries
-            settings.keep_wal_for(server.data_dir, to_copy)
+            settings.keep_wal_for(server, to_copy)
             settings.streaming = [row["application_name"] for row in server.pg_stat_replication()]
             if settings.of(server) != settings.written:
                 server.config.write_postgresql_conf()
