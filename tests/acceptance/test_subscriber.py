@@ -214,15 +214,17 @@ def test_a_rewound_member_keeps_the_wal_of_a_subscriber_that_is_away(own_folder:
             for _ in range(12):  # more than `wal_keep_size`
                 cluster.ledger.goes_on()
                 servers.execute(former, "SELECT pg_switch_wal()")
+            servers.execute(former, "CHECKPOINT")  # from which pg_rewind reads
             cluster.ledger.goes_on()
             for pid in servers.one(former, "SELECT array_agg(pid) FROM pg_stat_replication"):
                 psutil.Process(pid).suspend()
-            servers.execute(former, "CHECKPOINT")  # which no standby gets
+            servers.execute(former, "SELECT pg_create_restore_point('unsent'), pg_switch_wal()")
             kill(stack, former)
             cluster.ledger.goes_on()
             cluster.restart(former)
             cluster.await_copies()
-            assert "pg_rewind" in stack.run("logs", str(stack.file), former, "--lines=5000").stdout
+            log = stack.run("logs", str(stack.file), former, "--lines=5000").stdout
+            assert "pg_rewind exit code=0" in log
             assert "lacks WAL" not in str(stack.status())
             stack.run("switchover", str(stack.file), "--to", former, "--yes")
         cluster.subscriber.assert_agrees(cluster.ledger)

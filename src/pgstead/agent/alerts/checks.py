@@ -560,7 +560,7 @@ def _check_subscribers(server: CheckedServer) -> Iterator[Finding]:
 
 
 def _check_slot_copies(server: CheckedServer) -> Iterator[Finding]:
-    """A standby that is new or was rewound lacks the WAL of a slot that nobody has read since."""
+    """A standby that is new or was rebuilt lacks the WAL of a slot that nobody has read since."""
     for slot in server.facts["slots"]:
         if slot["logical"] and slot["lost"] and is_subscribers(name := slot["name"]):
             yield Finding(
