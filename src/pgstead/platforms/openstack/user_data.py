@@ -6,11 +6,11 @@ What exceeds that limit continues in the server's metadata, which cloud-init rea
 from __future__ import annotations
 
 import base64
-import gzip
 import hashlib
 import json
 import math
 import re
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
@@ -40,7 +40,7 @@ MOST_ITEMS = 86
 """Of metadata, for files. With these and full user data, a request stays below the 112 kB that Nova
 accepts (`max_request_body_size`)."""
 
-_ITEM_BYTES = 366
+_ITEM_BYTES = 369
 """In base64, they fill most of the 255 characters that a key and a value may each have."""
 
 _VALUE_LENGTH = 255
@@ -51,6 +51,8 @@ _OTHER_ITEMS = 16
 _INSTANCE_DATA = "/run/cloud-init/instance-data.json"
 
 _LARGEST = 5
+
+_GZIP_FORMAT = 16 + zlib.MAX_WBITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +161,9 @@ def packed(content: str) -> str:
 
 
 def _gzip(content: str) -> bytes:
-    return gzip.compress(content.encode(), compresslevel=9, mtime=0)
+    """Most of it is base64, which takes least room in short blocks and without short matches."""
+    stream = zlib.compressobj(9, wbits=_GZIP_FORMAT, memLevel=6, strategy=zlib.Z_FILTERED)
+    return stream.compress(content.encode()) + stream.flush()
 
 
 def check_fits(machine: Machine, data: UserData, quota: Callable[[], int | None]) -> None:
