@@ -57,7 +57,8 @@ def test_it_stays_closed_through_a_failure_an_up_a_restart_and_a_kill(layout: st
         hook.called.clear()
 
         with trying(HAS_DATA, *uris) as seen:
-            stack.run("restore", "--to-point", "nowhere", "--yes", code=1)
+            failed = stack.run("restore", "--to-point", "nowhere", "--yes", code=1)
+            assert "stay closed" in " ".join(failed.stderr.split())
             assert "closed to applications" in str(stack.up()["left_to_do"])
             stack.run("stop", "--yes")
             stack.run("start")

@@ -190,7 +190,7 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
         etcd, postgres, data = module.status(session).problems
         assert f"`pgstead etcd restore {file}` finishes it" in etcd
         assert f"`pgstead restore {file}` finishes it" in postgres
-        assert f"`pgstead restore {file}` brings it" in data
+        assert f"`pgstead restore {file}` tries again" in data
 
 
 @pytest.mark.parametrize(

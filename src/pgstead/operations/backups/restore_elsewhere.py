@@ -26,7 +26,7 @@ from pgstead.clusters.servers import Servers
 from pgstead.engine.secrets.keys import passing_key
 from pgstead.engine.state.export import put_content, read_passphrase
 from pgstead.engine.state.store import draft, open_state, url_of
-from pgstead.errors import ClientError, NotReady, Refused, SpecError, StateError
+from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError, StateError
 from pgstead.modules.parts.postgresql import backups_key, materials_key
 from pgstead.operations.backups import inventory, places
 from pgstead.operations.backups.inventory import Found
@@ -479,7 +479,12 @@ def _complete_plan(session: Session, pending: Restoring) -> Restoring:
     if pending.folder is not None and session.stack.backup and not session.stack.backup.repository:
         _copy_backups(session, Path(pending.folder))
     wanted = Wanted(pending.moment, pending.point, target.name, backup=pending.backup or None)
-    return make_plan(session, wanted, located)
+    try:
+        return make_plan(session, wanted, located)
+    except PgsteadError as error:
+        closed = "the new servers stay closed to applications until a restore succeeds"
+        error.hint = f"{error.hint}; {closed}" if error.hint else closed
+        raise
 
 
 def _check_other_site(session: Session, target: Servers) -> None:

@@ -354,7 +354,8 @@ def _state_problems(session: Session) -> Iterable[Finding]:
         words = f"{session.stack.name} does not have all of its data from the backups yet"
         if closed := session.journal.closed:
             words += f", so applications cannot log in to {', '.join(sorted(closed))}"
-        yield Finding(words, "unfinished", f"`pgstead restore {session.file}` brings it")
+        hint = f"`pgstead restore {session.file}` tries again; --latest or --to changes its target"
+        yield Finding(words, "unfinished", hint)
 
 
 def _settings_problems(
