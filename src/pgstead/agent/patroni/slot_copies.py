@@ -1,16 +1,21 @@
-"""When a standby copies a slot, for which Patroni restarts it. For Patroni's process.
+"""When and how a standby copies a slot, for which Patroni restarts it. For Patroni's process.
 
 Standbys take turns. Patroni also copies a slot again whenever the copy cannot advance for lack of
 WAL, and so would restart a new or rebuilt standby for as long as the subscriber is behind.
+
+Patroni copies only the slot's own file. If transactions were running at its `restart_lsn`, decoding
+also needs the snapshot of that position, or it skips commits without an error (snapbuild.c).
 """
 
 from __future__ import annotations
 
 import os
+import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.common.files import write_durably
 from pgstead.agent.patroni.wrapping import has_slot, patroni_module, wrapping
 
 _PATIENCE_SECONDS = 60
@@ -20,6 +25,10 @@ _TAKE_TURN = """SELECT pg_catalog.pg_try_advisory_lock(1885827956),
 ARRAY(SELECT application_name FROM pg_catalog.pg_stat_replication),
 ARRAY(SELECT ARRAY[slot_name::text, pg_catalog.pg_walfile_name(restart_lsn)]
 FROM pg_catalog.pg_replication_slots)"""
+
+_SNAPSHOTS = """SELECT file, pg_read_binary_file(file) FROM pg_replication_slots, concat(
+'pg_logical/snapshots/', regexp_replace(restart_lsn::text, '/0*(.)', '-\\1'), '.snap') file
+WHERE (pg_stat_file(file, true)).size > 0"""
 
 
 def _is_in_vain(server: Any, slot: str, segment: str | None) -> bool:
@@ -40,17 +49,22 @@ def _can_be_spared(name: str, cluster: Any, streaming: list[str]) -> bool:
     return len(ready) >= min(len(others), int(settings.synchronous_node_count))
 
 
-def copy_slots_in_turn() -> None:
-    waits_since = 0.0
+def _read_snapshots(cursor: Any) -> dict[str, Any]:
+    cursor.execute("SET search_path = pg_catalog")
+    cursor.execute(_SNAPSHOTS)
+    return dict(cursor.fetchall())
 
-    @wrapping(patroni_module("postgresql").SlotsHandler)
+
+def copy_slots_in_turn() -> None:
+    waits_since, copying, postgresql = 0.0, threading.local(), patroni_module("postgresql")
+
+    @wrapping(postgresql.SlotsHandler)
     def copy_logical_slots(copy: Any, slots: Any, cluster: Any, tags: Any, names: Any) -> None:
         nonlocal waits_since
         waits_since = waits_since or time.monotonic()
         server = slots._postgresql  # noqa: SLF001
-        with ExitStack() as turn:
-            with suppress(Exception):  # Patroni reports a leader that does not answer
-                cursor = turn.enter_context(slots._get_leader_connection_cursor(cluster.leader))  # noqa: SLF001
+        with slots._get_leader_connection_cursor(cluster.leader) as cursor:  # noqa: SLF001
+            with suppress(Exception):  # the leader lacks the slot, or is not promoted yet
                 cursor.execute(_TAKE_TURN)
                 has_turn, streaming, starts = cursor.fetchone()
                 if all(_is_in_vain(server, name, dict(starts)[name]) for name in names):
@@ -59,5 +73,18 @@ def copy_slots_in_turn() -> None:
                 may_stop = has_turn and _can_be_spared(server.name, cluster, streaming)
                 if not may_stop and time.monotonic() < waits_since + _PATIENCE_SECONDS:
                     return  # Patroni tries again in its next round
-            waits_since = 0.0
-            copy(slots, cluster, tags, names)
+            waits_since, earlier = 0.0, _read_snapshots(cursor)
+            copying.read_snapshots = lambda: {**earlier, **_read_snapshots(cursor)}
+            try:
+                copy(slots, cluster, tags, names)
+            finally:
+                del copying.read_snapshots
+
+    @wrapping(postgresql.Postgresql)
+    def stop(stop: Any, server: Any, *arguments: Any, **named: Any) -> Any:
+        """A slot may have moved before Patroni read it, and the stop removes unused snapshots."""
+        snapshots = getattr(copying, "read_snapshots", dict)()
+        if is_stopped := stop(server, *arguments, **named):
+            for file, content in snapshots.items():
+                write_durably(f"{server.data_dir}/{file}", bytes(content))
+        return is_stopped
