@@ -147,19 +147,21 @@ def test_a_stale_survivor_waits_and_gets_the_rows_of_the_archive(
         stack.becomes_whole(180)
 
 
-@pytest.mark.parametrize("by_command", [True, False])
-def test_a_former_leader_that_thaws_does_not_lead_on_a_new_etcd(
-    own_folder: Path, *, by_command: bool
-) -> None:
-    """No command compares the members if their etcd belongs to another stack."""
+@pytest.mark.parametrize("etcd", ["recreated", "emptied", "intact"])
+def test_a_former_leader_that_thaws_takes_no_free_leader_key(own_folder: Path, etcd: str) -> None:
+    """No command compares the members if another stack has emptied their etcd.
+
+    Beside the intact etcd, only PostgreSQL hangs. Its Patroni goes on with what it had read.
+    """
     with stack_in(own_folder, "t-thawed") as stack:
         stack.write(layout(etcd=1, postgres=3))
         stack.up()
         servers, former = members(stack), stack.leader()
         others = servers.postgres.keys() - {former}
 
-        def frozen(*machines: str) -> AbstractContextManager[object]:
-            mains = [process for name in machines for process in processes(stack, name).values()]
+        def frozen(*machines: str, only: str = "") -> AbstractContextManager[object]:
+            running = (process for name in machines for process in processes(stack, name).values())
+            mains = [process for process in running if only in ("", process.name())]
             children = (child for process in mains for child in process.children())
             return suspended(list({process.pid for process in (*mains, *children)}))
 
@@ -169,22 +171,24 @@ def test_a_former_leader_that_thaws_does_not_lead_on_a_new_etcd(
             return False
 
         (scope,) = servers.groups.patroni.values()
-        if not by_command:
+        if etcd == "emptied":
             servers.etcd.delete_prefix(scope.prefix)
             eventually(lambda: bool(servers.etcd.range(f"{scope.prefix}sync")), 60)
             stack.becomes_whole(180)
             assert (stack.leader(), servers.timeline(former)) == (former, 1), "it is the newest"
         stop_sentinel(stack)
         with ExitStack() as others_frozen:
-            with frozen(former):
+            with frozen(former, only="postgres" if etcd == "intact" else ""):
                 servers.execute(next_leader(stack, *others), "CREATE TABLE later AS SELECT 1")
                 others_frozen.enter_context(frozen(*others))
-                if by_command:
+                if etcd == "recreated":
                     lose(stack, "etcd-1")
                     words = ("up", str(stack.file), "--yes", "--recreate", f"etcd.{stack.name}")
                     assert "has no leader" in " ".join(stack.run(*words, code=1).stderr.split())
-                else:
+                elif etcd == "emptied":
                     servers.etcd.delete_prefix(scope.prefix)
+                else:
+                    eventually(lambda: not servers.etcd.range(f"{scope.prefix}leader"), 90)
             eventually(has_stepped_down, 90)
         stack.up()
         stack.becomes_whole(180)

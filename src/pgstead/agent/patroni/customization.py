@@ -7,12 +7,16 @@ from contextlib import suppress
 
 from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
 from pgstead.agent.patroni.first_segments import mend_first_segments
-from pgstead.agent.patroni.forgotten_primary import compare_forgotten_primary
 from pgstead.agent.patroni.own_timeline import share_timeline_queries
 from pgstead.agent.patroni.slot_copies import copy_slots_in_turn
 from pgstead.agent.patroni.sockets import change_sockets
+from pgstead.agent.patroni.stale_primary import compare_forgotten_primary, require_current_keys
 from pgstead.agent.patroni.standby_names import name_only_members
-from pgstead.agent.patroni.subscribers import copy_failover_slots, stop_without_subscribers
+from pgstead.agent.patroni.subscribers import (
+    copy_failover_slots,
+    keep_unlisted_slots,
+    stop_without_subscribers,
+)
 from pgstead.agent.patroni.wrapping import patroni_module
 
 if __name__ == "__main__":
@@ -21,9 +25,11 @@ if __name__ == "__main__":
     for change in (
         name_only_members,
         compare_forgotten_primary,
+        require_current_keys,
         mend_first_segments,
         copy_failover_slots,
         copy_slots_in_turn,
+        keep_unlisted_slots,
         stop_without_subscribers,
         share_timeline_queries,
     ):

@@ -62,6 +62,18 @@ def copy_failover_slots() -> None:
             yield _Cursor(cursor) if cursor.connection.server_version >= HOLDS_SINCE else cursor
 
 
+def keep_unlisted_slots() -> None:
+    """Patroni would drop them while they are inactive, as a table's is during its first copy."""
+
+    @wrapping(patroni_module("postgresql").SlotsHandler)
+    def ignore_replication_slot(ignores: Any, slots: Any, cluster: Any, name: str) -> bool:
+        slot, server = slots._replication_slots[name], slots._postgresql  # noqa: SLF001
+        is_lost = name in (patroni_module("global_config").get(LOST) or ())
+        works = slot["type"] == "logical" and slot.get("wal_status") != "lost" and not is_lost
+        is_kept = works and not name.startswith("pgstead_") and server.is_primary()
+        return bool(is_kept or ignores(slots, cluster, name))
+
+
 def stop_without_subscribers() -> None:
     @wrapping(patroni_module("postgresql").PostmasterProcess)
     def signal_stop(stop: Any, postmaster: Any, *arguments: Any) -> Any:
