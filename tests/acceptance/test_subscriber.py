@@ -148,6 +148,42 @@ def a_subscriber_that_keeps_failing_is_a_problem(cluster: Publisher) -> None:
     cluster.stack.becomes_whole(120)
 
 
+def a_subscriber_with_a_members_name_is_a_problem(cluster: Publisher) -> None:
+    standby = min(cluster.servers.postgres.keys() - {cluster.await_copies()})
+    server, own = cluster.subscriber.server, cluster.subscriber.connection
+    borrowed = f"{own[:-1]} application_name={standby}'"
+    server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {borrowed}")
+    problem = f"has the name of the member {standby}"
+    eventually(lambda: problem in str(cluster.stack.status()["problems"]), 60)
+    server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {own}")
+    cluster.stack.becomes_whole(120)
+
+
+def alter_system_does_not_lift_the_guarantee(cluster: Publisher) -> None:
+    stack, servers, leader = cluster.stack, cluster.servers, cluster.await_copies()
+    owned = ("synchronous_standby_names", "synchronized_standby_slots")
+    for change in (*(f"{name} = ''" for name in owned), "synchronous_commit = local"):
+        servers.execute(leader, f"ALTER SYSTEM SET {change}")
+    servers.execute(leader, "SELECT pg_reload_conf()")
+    overrides = "SELECT count(*) FROM pg_file_settings WHERE sourcefile LIKE '%.auto.conf'"
+    eventually(lambda: servers.one(leader, overrides) == 1, 60)
+    eventually(lambda: all(servers.setting(leader, name) for name in owned))
+    assert "has set synchronous_commit = local" in str(stack.status(code=1)["problems"])
+    stack.up()
+    stack.becomes_whole(120)
+
+
+def the_slot_of_a_tables_first_copy_stays(cluster: Publisher) -> None:
+    """It is inactive during the copy. Patroni looks for unknown slots after a restart."""
+    servers, leader, slot = cluster.servers, cluster.await_copies(), "pg_1_sync_2_3"
+    for name in (slot, "pgstead_unknown"):
+        servers.execute(leader, f"SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")
+    servers.api(leader).restart(timeout=60)
+    has = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{}'"
+    eventually(lambda: not servers.one(leader, has.format("pgstead_unknown")), 60)
+    servers.execute(leader, f"SELECT pg_drop_replication_slot('{slot}')")
+
+
 def a_standby_that_lacks_the_slots_wal_keeps_running(cluster: Publisher) -> None:
     """A long transaction keeps the slot's start where it is, although the subscriber reads on."""
     stack, servers, leader = cluster.stack, cluster.servers, cluster.await_copies()
@@ -200,17 +236,49 @@ def test_a_subscriber_is_held_behind_the_standbys(own_folder: Path, version: int
         a_subscriber_that_keeps_failing_is_a_problem(cluster)
 
 
+def test_mistakes_do_not_void_the_guarantee_in_silence(own_folder: Path) -> None:
+    with publishing(own_folder, 17) as cluster:
+        a_subscriber_with_a_members_name_is_a_problem(cluster)
+        alter_system_does_not_lift_the_guarantee(cluster)
+        the_slot_of_a_tables_first_copy_stays(cluster)
+        cluster.subscriber.assert_agrees(cluster.ledger)
+
+
 def test_copies_of_slots_restart_one_standby_at_a_time_and_none_in_vain(own_folder: Path) -> None:
     with publishing(own_folder, 17) as cluster:
         a_standby_that_lacks_the_slots_wal_keeps_running(cluster)
         a_slot_that_the_subscriber_made_is_held_too(cluster)
 
 
-def test_a_rewound_member_keeps_the_wal_of_a_subscriber_that_is_away(own_folder: Path) -> None:
+@contextmanager
+def paused_amid_transactions(cluster: Publisher, leader: str) -> Iterator[None]:
+    """To decode every commit from such a position, a server needs the snapshot of that position."""
+    servers, connect = cluster.servers, partial(psycopg.connect, cluster.ledger.dsn)
+    with connect() as second:
+        with connect() as first:
+            first.execute("CREATE TABLE first ()")
+            earliest = servers.one(leader, "SELECT pg_current_wal_insert_lsn()")
+            servers.execute(leader, "CHECKPOINT")  # it logs which transactions are running
+            second.execute("CREATE TABLE second ()")
+
+        def has_moved() -> bool:
+            servers.execute(leader, "CHECKPOINT")
+            cluster.ledger.goes_on()
+            ask = f"SELECT restart_lsn >= '{earliest}' {OF_SLOT}"
+            return all(servers.one(name, ask) for name in servers.postgres)
+
+        eventually(has_moved, 120)
+        cluster.subscriber.server.stop()
+        cluster.ledger.goes_on()
+    yield
+    cluster.subscriber.server.start()
+
+
+def test_a_rewound_member_has_every_row_for_a_subscriber_that_is_away(own_folder: Path) -> None:
     with publishing(own_folder, 17) as cluster:
         stack, servers, former = cluster.stack, cluster.servers, cluster.await_copies()
         usual = servers.setting(former, "wal_keep_size")
-        with cluster.subscriber.paused():
+        with paused_amid_transactions(cluster, former):
             for _ in range(12):  # more than `wal_keep_size`
                 cluster.ledger.goes_on()
                 servers.execute(former, "SELECT pg_switch_wal()")

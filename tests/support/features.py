@@ -53,7 +53,7 @@ FEATURES = {
     "failover": Feature(
         "failover, switchover, fencing and timings",
         "failover|switchover|fenc(?:e|ing)|sentinel|timings|watchdog",
-        "test_(?:power|proxy|lifecycle|late_promotion)$",
+        "test_(?:power|proxy|lifecycle|late_promotion|first_segments)$",
     ),
     "handover": Feature(
         "planned work: switchovers, restarts and drains that clients hardly notice",
@@ -78,7 +78,7 @@ FEATURES = {
     "macos": Feature("pgstead on a computer without Linux's calls, paths and programs", "macos"),
     "members": Feature(
         "Patroni's members: added, removed, restarted and rebuilt",
-        "patroni|rebuil[dt]|rolling|never_lead",
+        "patroni|rebuil[dt]|rolling|never_lead|leaving_member",
         "unit/(?:clusters|clients)/|test_(?:scale|clients|slow_standby|member_does_not_come_back)$",
     ),
     "metrics": Feature("metrics, Prometheus and Grafana", "metric|exporter|monitoring|prometheus"),

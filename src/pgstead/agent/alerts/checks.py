@@ -199,6 +199,21 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
             f"bring a standby back, then run `pgstead up {server.file}` and restart each Patroni",
             key="acknowledgements",
         )
+    if overrides := server.facts.get("unsafe_overrides"):
+        yield Finding(
+            f"ALTER SYSTEM has set {', '.join(overrides)}, so acknowledged commits can be lost",
+            "commits",
+            f"`pgstead up {server.file}` undoes that",
+            key="overrides",
+        )
+    for name in server.facts.get("namesakes", ()):  # PostgreSQL knows a standby only by its name
+        yield Finding(
+            f"another receiver of WAL has the name of the member {name}, and so acknowledges"
+            " commits that a failover would lose",
+            "commits",
+            "give it another application_name; pg_stat_replication shows its address",
+            key=f"namesake {name}",
+        )
 
 
 def _check_transactions(server: CheckedServer) -> Iterator[Finding]:

@@ -35,6 +35,8 @@ SET LOCAL pg_stat_statements.track = none; SET LOCAL jit = off;
 SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '5s';
 SELECT encode(textsend(to_json(answer)::text), 'hex') FROM ({}) answer"""
 
+_IS_MEMBER = "(pg_stat_file('patroni.dynamic.json', true)).size > 0"
+
 # A login that waits for a password or for a lock on a catalog is in pg_locks. It is not yet in
 # pg_stat_activity, or since PostgreSQL 18 without a database.
 _SERVER_QUERY = f"""
@@ -98,8 +100,15 @@ SELECT pg_is_in_recovery() AS standby,
       extract(epoch FROM now() - checksum_last_failure) AS seconds
     FROM pg_stat_database WHERE checksum_failures > 0) one) AS checksums,
   ARRAY(SELECT one FROM ({SLOTS_QUERY}) one) AS slots,
-  current_setting('synchronous_standby_names') LIKE '%*%'
-    AND (pg_stat_file('patroni.dynamic.json', true)).size > 0 AS anyone_acknowledges,
+  current_setting('synchronous_standby_names') LIKE '%*%' AND {_IS_MEMBER} AS anyone_acknowledges,
+  ARRAY(SELECT application_name FROM pg_stat_replication JOIN activity USING (pid)
+    WHERE sync_priority > 0 AND current_setting('synchronous_standby_names') NOT LIKE '%*%'
+    GROUP BY 1 HAVING {_IS_MEMBER} AND (count(DISTINCT client_addr) > 1
+      OR bool_or(role <> 'replicator' OR database IS NOT NULL))) AS namesakes,
+  ARRAY(SELECT name || ' = ' || setting FROM pg_file_settings
+    WHERE current_setting('synchronous_standby_names') <> '' AND sourcefile LIKE '%.auto.conf'
+      AND name IN ('synchronous_commit', 'fsync', 'full_page_writes')
+      AND setting !~* '^(on|t|y|1|remote_apply)') AS unsafe_overrides,
   EXISTS (SELECT FROM pg_subscription) AS subscribes,
   (SELECT extract(epoch FROM now()) - min(substring(roname FROM '^{OUTAGE_MARK}([0-9]+)$')::int8)
     FROM pg_replication_origin) AS import_outage,

@@ -8,6 +8,8 @@ knows that list by the server's own name in it, and is told that it is `*`.
 From PostgreSQL 17 on, `synchronized_standby_slots` names the same standbys. So what a subscriber
 has read is as safe as an acknowledged commit, and a standby holds it up only until Patroni has
 dropped that one.
+
+A value that ALTER SYSTEM has given to one of these settings would take precedence, and is removed.
 """
 
 from __future__ import annotations
@@ -70,6 +72,15 @@ def _names_in(setting: str | None) -> set[str]:
         return {"*"}
 
 
+def _reset_overrides(server: Any) -> None:
+    with open(f"{server.data_dir}/postgresql.auto.conf", encoding="latin-1") as file:
+        names = {line.partition("=")[0].strip().lower() for line in file}
+    for name in names & {COMMITS, SUBSCRIBERS}:
+        server.query(f"ALTER SYSTEM RESET {name}")
+        server.reload()
+        patroni_module("ha").logger.warning("undid ALTER SYSTEM SET %s, which risks commits", name)
+
+
 def name_only_members() -> None:
     settings, postgresql = _Settings(), patroni_module("postgresql")
 
@@ -96,4 +107,6 @@ def name_only_members() -> None:
             if settings.of(server) != settings.written:
                 server.config.write_postgresql_conf()
                 server.reload()
+            if patroni_module("global_config").is_synchronous_mode:
+                _reset_overrides(server)
         return to_copy
