@@ -83,7 +83,7 @@ def copy_slots_in_turn() -> None:
     @wrapping(postgresql.Postgresql)
     def stop(stop: Any, server: Any, *arguments: Any, **named: Any) -> Any:
         """A slot may have moved before Patroni read it, and the stop removes unused snapshots."""
-        snapshots = getattr(copying, "read_snapshots", dict)()
+        snapshots: dict[str, Any] = getattr(copying, "read_snapshots", dict)()
         if is_stopped := stop(server, *arguments, **named):
             for file, content in snapshots.items():
                 write_durably(f"{server.data_dir}/{file}", bytes(content))
