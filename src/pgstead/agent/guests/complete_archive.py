@@ -1,7 +1,7 @@
 """complete_archive PREFIX ITEMS FAILED INSTANCE_DATA ARCHIVE: append the end of an archive.
 
 The end is in the items of an OpenStack server's metadata whose keys are `PREFIX`, a number, `_` and
-text. That text and the value are base64. cloud-init has stored the metadata in `INSTANCE_DATA`.
+text. That text is base64, and the value base85. cloud-init has stored them in `INSTANCE_DATA`.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ def complete(prefix: str, items: int, instance_data: str, archive: str) -> None:
     keys = sorted(key for key in metadata if key.startswith(prefix))
     if len(keys) != items:
         raise ValueError(f"it has {len(keys)} of {items} items")
-    text = "".join(key[len(prefix) :].partition("_")[2] + metadata[key] for key in keys)
     with open(archive, "ab") as target:
-        target.write(base64.urlsafe_b64decode(text))
+        for key in keys:
+            target.write(base64.urlsafe_b64decode(key[len(prefix) :].partition("_")[2]))
+            target.write(base64.b85decode(metadata[key]))
 
 
 def _main(prefix: str, items: str, failed: str, instance_data: str, archive: str) -> None:

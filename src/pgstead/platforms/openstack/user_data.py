@@ -40,10 +40,10 @@ MOST_ITEMS = 86
 """Of metadata, for files. With these and full user data, a request stays below the 112 kB that Nova
 accepts (`max_request_body_size`)."""
 
-_ITEM_BYTES = 369
-"""In base64, they fill most of the 255 characters that a key and a value may each have."""
+_KEY_BYTES, _VALUE_BYTES = 177, 204
+"""Each may have 255 characters: a key those of base64 after its number, and a value base85."""
 
-_VALUE_LENGTH = 255
+_ITEM_BYTES = _KEY_BYTES + _VALUE_BYTES
 
 _OTHER_ITEMS = 16
 """A server's quota of metadata must also hold its marks and notes."""
@@ -139,8 +139,9 @@ def _split(archive: Archive, items: int) -> tuple[Archive, dict[str, str]]:
     cut = len(archive.content) - items * _ITEM_BYTES
     metadata = {}
     for number, start in enumerate(range(cut, len(archive.content), _ITEM_BYTES)):
-        text = base64.urlsafe_b64encode(archive.content[start : start + _ITEM_BYTES]).decode()
-        metadata[f"{FILES}{number:02}_{text[:-_VALUE_LENGTH]}"] = text[-_VALUE_LENGTH:]
+        item = archive.content[start : start + _ITEM_BYTES]
+        key = base64.urlsafe_b64encode(item[:_KEY_BYTES]).decode()
+        metadata[f"{FILES}{number:02}_{key}"] = base64.b85encode(item[_KEY_BYTES:]).decode()
     arguments = (FILES, str(items), FAILED, _INSTANCE_DATA)
     completion = agent.command("guests/complete_archive.py", *arguments)
     return Archive(archive.paths, archive.content[:cut], completion), metadata
