@@ -206,12 +206,12 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
             f"`pgstead up {server.file}` undoes that",
             key="overrides",
         )
-    for name in server.facts.get("namesakes", ()):  # PostgreSQL knows a standby only by its name
+    for name in server.facts.get("namesakes", ()):
         yield Finding(
-            f"another receiver of WAL has the name of the member {name}, and so acknowledges"
-            " commits that a failover would lose",
+            f"another receiver of WAL has the name of the member {name}, so commits avoid that"
+            " member, or the receiver is disconnected again and again",
             "commits",
-            "give it another application_name; pg_stat_replication shows its address",
+            "give it another application_name, which by default is a subscription's name",
             key=f"namesake {name}",
         )
 

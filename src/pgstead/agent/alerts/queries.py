@@ -20,6 +20,7 @@ from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_qu
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
 from pgstead.agent.postgres.row_security import BYPASSES
 from pgstead.agent.postgres.slot_readers import READERS_QUERY
+from pgstead.agent.postgres.standby_settings import NAMESAKES
 from pgstead.agent.postgres.subscriptions import MARKS_QUERY, OUTAGE_MARK
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
@@ -101,10 +102,7 @@ SELECT pg_is_in_recovery() AS standby,
     FROM pg_stat_database WHERE checksum_failures > 0) one) AS checksums,
   ARRAY(SELECT one FROM ({SLOTS_QUERY}) one) AS slots,
   current_setting('synchronous_standby_names') LIKE '%*%' AND {_IS_MEMBER} AS anyone_acknowledges,
-  ARRAY(SELECT application_name FROM pg_stat_replication JOIN activity USING (pid)
-    WHERE sync_priority > 0 AND current_setting('synchronous_standby_names') NOT LIKE '%*%'
-    GROUP BY 1 HAVING {_IS_MEMBER} AND (count(DISTINCT client_addr) > 1
-      OR bool_or(role <> 'replicator' OR database IS NOT NULL))) AS namesakes,
+  string_to_array(coalesce(current_setting('{NAMESAKES}', true), ''), ',') AS namesakes,
   ARRAY(SELECT name || ' = ' || setting FROM pg_file_settings
     WHERE current_setting('synchronous_standby_names') <> '' AND sourcefile LIKE '%.auto.conf'
       AND name IN ('synchronous_commit', 'fsync', 'full_page_writes')

@@ -35,13 +35,15 @@ from pgstead.agent.failover.wal_reports import (
     relayed_text,
     wal_session,
 )
+from pgstead.agent.postgres.standby_settings import IS_STANDBY
 
 _ROUND_SECONDS = 2.0
 
-_LEADER_QUERY = """
+_LEADER_QUERY = f"""
 SELECT pg_walfile_name(at), at, current_setting('synchronous_standby_names'), application_name,
   flush_lsn
-FROM pg_current_wal_flush_lsn() AS at LEFT JOIN pg_stat_replication ON flush_lsn IS NOT NULL"""
+FROM pg_current_wal_flush_lsn() AS at LEFT JOIN pg_stat_replication ON flush_lsn IS NOT NULL
+  AND {IS_STANDBY}"""  # noqa: S608 - made of constants
 
 
 @task("succession")

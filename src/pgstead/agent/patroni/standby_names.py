@@ -3,7 +3,8 @@
 While Patroni 4.1 has no synchronous standby, it sets `synchronous_standby_names` to `*`, so that
 a subscriber, another site or pg_basebackup acknowledges commits. After a bootstrap and after some
 starts and promotions, it sets nothing. Then postgresql.conf names all members instead. Patroni
-knows that list by the server's own name in it, and is told that it is `*`.
+knows that list by the server's own name in it, and is told that it is `*`. The names of
+`namesakes.py` are left out, and `_NOBODY` then stands for the server's own.
 
 From PostgreSQL 17 on, `synchronized_standby_slots` names the same standbys. So what a subscriber
 has read is as safe as an acknowledged commit, and a standby holds it up only until Patroni has
@@ -19,8 +20,17 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.patroni.namesakes import BORROWED
 from pgstead.agent.patroni.wrapping import has_slot, patroni_module, read_roster, wrapping
-from pgstead.agent.postgres.standby_settings import COMMITS, HOLDS_SINCE, SUBSCRIBERS, any_of
+from pgstead.agent.postgres.standby_settings import (
+    COMMITS,
+    HOLDS_SINCE,
+    NAMESAKES,
+    SUBSCRIBERS,
+    any_of,
+)
+
+_NOBODY = "pgstead_no_member"
 
 
 class _Settings:
@@ -38,13 +48,16 @@ class _Settings:
         is_strict = cluster.is_synchronous_mode and cluster.is_synchronous_mode_strict
         # A Patroni that finds its server running loses what a role's setting hides from it.
         settings = {name: given[name] for name in ("wal_sender_timeout",) if name in given}
-        if names & {"*", server.name} or (is_strict and not names):
+        if names & {"*", _NOBODY, server.name} or (is_strict and not names):
             names = {*read_roster()["addresses"]} - {server.name}
-            settings[COMMITS] = any_of({*names, server.name})
+            own = _NOBODY if server.name in BORROWED else server.name
+            settings[COMMITS] = any_of({own, *names - (BORROWED.keys() - self.streaming)})
             names = names.intersection(self.streaming) or names
         holds = server.major_version >= HOLDS_SINCE and SUBSCRIBERS not in given
         if holds and str(parameters.get("wal_level")).lower() == "logical":
             settings[SUBSCRIBERS] = ",".join(self._slots(server, names))
+        if BORROWED:
+            settings[NAMESAKES] = ",".join(sorted(BORROWED))
         if self._kept_megabytes:
             settings["wal_keep_size"] = self._kept_megabytes
         return settings
@@ -87,7 +100,7 @@ def name_only_members() -> None:
     @wrapping(postgresql.Postgresql)
     def synchronous_standby_names(read: Any, server: Any) -> str:
         setting: str = read(server)
-        return "*" if server.name in _names_in(setting) else setting
+        return "*" if _names_in(setting) & {_NOBODY, server.name} else setting
 
     @wrapping(postgresql.ConfigHandler)
     def write_postgresql_conf(write: Any, config: Any, configuration: Any = None) -> None:

@@ -6,6 +6,12 @@ from collections.abc import Iterable
 
 COMMITS, SUBSCRIBERS = "synchronous_standby_names", "synchronized_standby_slots"
 
+NAMESAKES = "pgstead.namesakes"
+"""Lists the members whose names other receivers of WAL use; see `patroni/namesakes.py`."""
+
+IS_STANDBY = "pid IN (SELECT active_pid FROM pg_catalog.pg_replication_slots WHERE datoid IS NULL)"
+"""For pg_stat_replication, in which a subscriber or a copy may have a member's name."""
+
 HOLDS_SINCE = 170000
 """The first version that can hold subscribers back. It does so only for a slot with `failover`."""
 
