@@ -15,9 +15,10 @@ from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support.agent_steps import alerts, commands, repair
 from support.hosts.fixtures import hosts
-from support.hosts.lab import GATEWAY, PROXY
-from support.stack import LONG_STALL, stack_in
-from support.webhook import webhook
+from support.hosts.lab import GATEWAY, PROXY, Lab
+from support.other_receivers import ask_for_missing_slot
+from support.stack import LONG_STALL, Stack, stack_in
+from support.webhook import Hook, webhook
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
@@ -43,6 +44,20 @@ def test_the_agents_send_alerts_and_repair_with_no_process_outside(folder: Path)
         repair.a_damaged_standby_is_copied_again_by_its_agent(lab, cluster)
 
 
+def a_missing_slot_is_told_everywhere(lab: Lab, cluster: Stack, hook: Hook) -> None:
+    ask = partial(ask_for_missing_slot, cluster.dsn("--admin", "--with-password"), "gone")
+    words = "asks for replication slot gone"
+
+    def is_told() -> bool:
+        ask()
+        return words in str(hook.posted)
+
+    wait(is_told, deadline=300, what="the alert", interval=(5, 5), error=lambda: str(hook.posted))
+    assert words in str(cluster.status(code=1)["problems"])
+    ask()
+    assert words in lab.hosts[f"db{cluster.leader()[-1]}"].run("pgstead-host", code=1).stdout
+
+
 def test_a_blocked_database_without_a_free_connection_is_told_everywhere(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -54,7 +69,8 @@ def test_a_blocked_database_without_a_free_connection_is_told_everywhere(
         ExitStack() as sessions,
     ):
         addresses = {name: host.address for name, host in lab.hosts.items()}
-        postgres = {"allowed_networks": ["10.99.0.0/24"], "parameters": {"max_connections": 30}}
+        parameters = {"max_connections": 30, "wal_level": "logical"}
+        postgres = {"allowed_networks": ["10.99.0.0/24"], "parameters": parameters}
         balancer = {"pooler": {"mode": "session", "pool_size": 1}}
         cluster.write(
             {"postgres": postgres, "load_balancer": balancer, "timings": LONG_STALL},
@@ -63,6 +79,7 @@ def test_a_blocked_database_without_a_free_connection_is_told_everywhere(
         )
         cluster.up()
         cluster.becomes_whole(120)
+        a_missing_slot_is_told_everywhere(lab, cluster, hook)
         leader = cluster.leader()
         host = lab.hosts[f"db{leader[-1]}"]
         monkeypatch.setenv("HOME", str(cluster.folder / "home"))

@@ -17,6 +17,7 @@ import pytest
 from pgstead.drills.table import TABLE
 from support.ledger import Ledger, writing
 from support.members import Members, eventually, kill, members
+from support.other_receivers import assert_namesakes_acknowledge_nothing, namesake
 from support.released_backups import released_command
 from support.stack import UNTUNED, Stack, stack_in
 from support.subscriber import SLOT, Subscriber, subscribing
@@ -53,8 +54,9 @@ class Publisher:
 
 @contextmanager
 def publishing(
-    folder: Path, version: int | None, release: Sequence[str] | None = None
+    folder: Path, version: int | None, release: Sequence[str] | None = None, *, alike: bool = False
 ) -> Iterator[Publisher]:
+    """The subscriber has the system's PostgreSQL, unless the two are `alike`."""
     platform: dict[str, object] = {"kind": "local"}
     if version:
         programs = Path(sys.prefix, f"postgresql-{version}/bin")
@@ -70,7 +72,7 @@ def publishing(
         admin = stack.dsn("--admin", "--database", "app", "--with-password")
         with writing(stack.dsn()) as ledger:
             ledger.goes_on()  # the slot has changes that are older than the publication
-            with subscribing(admin) as subscriber:
+            with subscribing(admin, programs if alike else None) as subscriber:
                 subscriber.assert_agrees(ledger)
                 yield Publisher(stack, members(stack), ledger, subscriber)
 
@@ -148,15 +150,23 @@ def a_subscriber_that_keeps_failing_is_a_problem(cluster: Publisher) -> None:
     cluster.stack.becomes_whole(120)
 
 
-def a_subscriber_with_a_members_name_is_a_problem(cluster: Publisher) -> None:
-    standby = min(cluster.servers.postgres.keys() - {cluster.await_copies()})
+def a_subscriber_with_a_members_name_goes_on_but_does_not_count(cluster: Publisher) -> None:
+    servers, leader = cluster.servers, cluster.await_copies()
+    standby, other = sorted(servers.postgres.keys() - {leader})
     server, own = cluster.subscriber.server, cluster.subscriber.connection
-    borrowed = f"{own[:-1]} application_name={standby}'"
+    borrowed = f"{own[:-1]} application_name={standby.upper()}'"
     server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {borrowed}")
     problem = f"has the name of the member {standby}"
     eventually(lambda: problem in str(cluster.stack.status()["problems"]), 60)
+    eventually(lambda: servers.setting(leader, "synchronous_standby_names") == f'ANY 1 ("{other}")')
+    cluster.subscriber.assert_agrees(cluster.ledger)
+    with namesake(servers, leader, other), namesake(servers, leader, leader):
+        assert_namesakes_acknowledge_nothing(servers, leader, 2)
+    kill(cluster.stack, other)
+    cluster.ledger.goes_on(30)
+    cluster.restart(other)
     server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {own}")
-    cluster.stack.becomes_whole(120)
+    cluster.stack.becomes_whole(180)
 
 
 def alter_system_does_not_lift_the_guarantee(cluster: Publisher) -> None:
@@ -238,9 +248,81 @@ def test_a_subscriber_is_held_behind_the_standbys(own_folder: Path, version: int
 
 def test_mistakes_do_not_void_the_guarantee_in_silence(own_folder: Path) -> None:
     with publishing(own_folder, 17) as cluster:
-        a_subscriber_with_a_members_name_is_a_problem(cluster)
+        a_subscriber_with_a_members_name_goes_on_but_does_not_count(cluster)
         alter_system_does_not_lift_the_guarantee(cluster)
         the_slot_of_a_tables_first_copy_stays(cluster)
+        cluster.subscriber.assert_agrees(cluster.ledger)
+
+
+@contextmanager
+def catching_up(cluster: Publisher, table: str) -> Iterator[str]:
+    """The subscriber has copied row 1 of that new table, and waits amid row 2. Gives the slot."""
+    server, publisher = cluster.subscriber.server, cluster.subscriber.publisher
+    server.sql(
+        f"CREATE TABLE {table} (id int)",
+        "CREATE OR REPLACE FUNCTION waiting() RETURNS trigger LANGUAGE plpgsql"
+        " AS 'BEGIN PERFORM pg_advisory_xact_lock(NEW.id); RETURN NEW; END'",
+        f"CREATE TRIGGER waiting BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION waiting()",
+        f"ALTER TABLE {table} ENABLE ALWAYS TRIGGER waiting",
+    )
+
+    def waits_for(row: int) -> bool:
+        return bool(server.sql(f"SELECT 1 FROM pg_locks WHERE NOT granted AND objid = {row}"))
+
+    with psycopg.connect(server.url) as locks:
+        locks.execute("SELECT pg_advisory_lock(1), pg_advisory_lock(2)")
+        with psycopg.connect(publisher, autocommit=True) as session:
+            session.execute(f"CREATE TABLE {table} AS SELECT 1 AS id".encode())
+            session.execute(f"ALTER PUBLICATION {SLOT} ADD TABLE {table}".encode())
+            server.sql(f"ALTER SUBSCRIPTION {SLOT} REFRESH PUBLICATION")
+            eventually(lambda: waits_for(1), 60)
+            session.execute(f"INSERT INTO {table} VALUES (2)".encode())
+            cluster.subscriber.assert_agrees(cluster.ledger)  # so the table is behind the others
+            locks.execute("SELECT pg_advisory_unlock(1)")
+            eventually(lambda: waits_for(2), 60)
+            slots = "SELECT slot_name, failover FROM pg_replication_slots WHERE slot_name ~ 'sync'"
+            ((slot, is_held),) = session.execute(slots).fetchall()
+            assert is_held
+        yield slot
+
+
+def assert_table_follows(cluster: Publisher, table: str) -> None:
+    with psycopg.connect(cluster.subscriber.publisher) as session:
+        session.execute(f"INSERT INTO {table} VALUES (3)".encode())
+    rows = f"SELECT id FROM {table} ORDER BY id"
+    eventually(lambda: cluster.subscriber.server.sql(rows) == [(1,), (2,), (3,)], 60)
+
+
+def a_switchover_waits_for_a_table_that_catches_up(cluster: Publisher) -> None:
+    stack, leader = cluster.stack, cluster.await_copies()
+    with catching_up(cluster, "patient") as slot:
+        refusal = stack.run("switchover", str(stack.file), "--yes", code=1).stderr
+        assert f"only the leader has replication slot {slot}" in " ".join(refusal.split())
+        assert stack.leader() == leader
+    stack.run("switchover", str(stack.file), "--yes")
+    assert_table_follows(cluster, "patient")
+
+
+def a_table_that_a_failover_strands_is_a_problem(cluster: Publisher) -> None:
+    stack, server, leader = cluster.stack, cluster.subscriber.server, cluster.await_copies()
+    with catching_up(cluster, "stranded") as slot:
+        kill(stack, leader)
+        server.sql("SELECT pg_terminate_backend(pid, 5000) FROM pg_locks WHERE NOT granted")
+    cluster.ledger.goes_on()
+    cluster.restart(leader)
+    eventually(lambda: slot in str(stack.status()["problems"]), 60)
+    (problem,) = (text for text in stack.status(code=1)["problems"] if slot in text)
+    assert server.sql(problem.split("`")[1]) == [("stranded",)]
+    assert server.sql("TABLE stranded") == [(1,)]
+    cluster.subscriber.copy_table_again("stranded")
+    assert_table_follows(cluster, "stranded")
+    stack.becomes_whole(180)
+
+
+def test_no_change_of_leader_strands_a_new_table_in_silence(own_folder: Path) -> None:
+    with publishing(own_folder, 17, alike=True) as cluster:
+        a_switchover_waits_for_a_table_that_catches_up(cluster)
+        a_table_that_a_failover_strands_is_a_problem(cluster)
         cluster.subscriber.assert_agrees(cluster.ledger)
 
 

@@ -36,14 +36,14 @@ class Subscriber:
         files = dict.fromkeys(("sslrootcert", "sslcert", "sslkey"), f"{self.server.folder}/none")
         return quote_literal(make_conninfo(self.publisher, sslmode="require", **files))
 
-    def follow_the_manual(self) -> None:
+    def follow_the_manual(self, options: str = "") -> None:
         blocks = re.findall(r"```sql\n(.*?) *```", PAGE.read_text(), re.DOTALL)
         publish, subscribe = (dedent(block).replace("orders", TABLE) for block in blocks[:2])
         with psycopg.connect(self.publisher, autocommit=True) as session:
             for statement in publish.split(";"):
                 session.execute(statement.encode())
         self.server.sql(f"CREATE SCHEMA {SCHEMA}", f"CREATE TABLE {TABLE} (id bigint)")
-        self.server.sql(subscribe.replace("'…'", self.connection))
+        self.server.sql(subscribe.replace(");", f"{options});").replace("'…'", self.connection))
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -72,6 +72,18 @@ class Subscriber:
             f"CREATE SUBSCRIPTION {SLOT} CONNECTION {self.connection} PUBLICATION {SLOT}",
         )
 
+    def copy_table_again(self, table: str) -> None:
+        """By the manual, whose comments say where each statement runs."""
+        blocks = re.findall(r"```sql\n(.*?) *```", PAGE.read_text(), re.DOTALL)
+        (recipe,) = (block for block in blocks if "DROP TABLE orders" in block)
+        with psycopg.connect(self.publisher, autocommit=True) as session:
+            for line in recipe.replace("orders", table).splitlines():
+                statement, _, place = line.partition("--")
+                if "subscriber" in place:
+                    self.server.sql(statement)
+                else:
+                    session.execute(statement.encode())
+
     def rows(self) -> list[int]:
         return [row for (row,) in self.server.sql(f"SELECT id FROM {TABLE}")]
 
@@ -97,9 +109,10 @@ class Subscriber:
 
 
 @contextmanager
-def subscribing(publisher: str) -> Iterator[Subscriber]:
-    """The stack file must list `SLOT`."""
-    with debian_style(wal_retrieve_retry_interval="1s", wal_receiver_timeout="20s") as server:
+def subscribing(publisher: str, programs: Path | None = None) -> Iterator[Subscriber]:
+    """The stack file must list `SLOT`. `programs` are those of PostgreSQL 17 or newer."""
+    settings = {"wal_retrieve_retry_interval": "1s", "wal_receiver_timeout": "20s"}
+    with debian_style(programs, **settings) as server:
         subscriber = Subscriber(server, publisher)
-        subscriber.follow_the_manual()
+        subscriber.follow_the_manual(", failover = true" if programs else "")
         yield subscriber

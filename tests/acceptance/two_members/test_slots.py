@@ -10,6 +10,11 @@ import psycopg
 import pytest
 
 from support.members import eventually, members
+from support.other_receivers import (
+    ask_for_missing_slot,
+    assert_namesakes_acknowledge_nothing,
+    namesake,
+)
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -95,8 +100,7 @@ def test_a_slot_that_is_not_declared_is_named_and_kept(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-@pytest.mark.guards_data
-def test_a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(stack: Stack) -> None:
+def a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(stack: Stack) -> None:
     ask(stack, "select pg_drop_replication_slot('cdc')")
     lost = "slot cdc was lost in a drop on the primary"
     eventually(lambda: lost in str(stack.status()["problems"]), 60)
@@ -104,5 +108,29 @@ def test_a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(stack: Stack
     eventually(lambda: ask(stack, there) == [], 60)
     stack.up()
     assert ask(stack, there) == []
+
+
+def a_slot_that_is_asked_for_in_vain_is_one_problem(stack: Stack) -> None:
+    for slot in ("cdc", "forgotten"):
+        ask_for_missing_slot(stack.dsn("--admin", "--database", "app"), slot)
+    problems = stack.status(code=1)["problems"]
+    assert sum("slot cdc" in problem for problem in problems) == 1
+    assert "asks for replication slot forgotten, which does not exist" in str(problems)
+
+
+def a_receiver_with_the_only_standbys_name_stops_no_commit(stack: Stack) -> None:
+    servers, leader = members(stack), stack.leader()
+    (standby,) = servers.postgres.keys() - {leader}
+    with namesake(servers, leader, standby):
+        eventually(lambda: f"has the name of the member {standby}" in str(stack.status()), 60)
+        ask(stack, "create table beside_a_namesake ()")
+        assert_namesakes_acknowledge_nothing(servers, leader, 1)
+
+
+@pytest.mark.guards_data
+def test_mistakes_with_slots_and_names_lose_nothing_in_silence(stack: Stack) -> None:
+    a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(stack)
+    a_slot_that_is_asked_for_in_vain_is_one_problem(stack)
+    a_receiver_with_the_only_standbys_name_stops_no_commit(stack)
     stack.destroy()  # other tests need that slot
     stack.file.unlink()

@@ -183,7 +183,13 @@ def holders_problem(address: str, holders: Sequence[str]) -> list[Finding]:
 
 def is_subscribers(name: str) -> bool:
     """Whether a logical slot is neither pgstead's own nor that of a table's first copy."""
-    return not re.fullmatch(r"pgstead_.*|pg_\d+_sync_\d+_\d+", name)
+    return not (name.startswith("pgstead_") or copied_table(name))
+
+
+def copied_table(slot: str) -> str:
+    """The table's oid on the subscriber, if the slot is that of its first copy."""
+    match = re.fullmatch(r"pg_\d+_sync_(\d+)_\d+", slot)
+    return match[1] if match else ""
 
 
 def slot_findings(
@@ -243,6 +249,21 @@ def lost_words(name: str, reason: str) -> str:
 
 def lost_slot(cluster: str, name: str, reason: str) -> Finding:
     return Finding(lost_words(name, reason), "slot", key=f"slot {name}", cluster=cluster)
+
+
+def missing_slots(names: Iterable[str]) -> Iterator[Finding]:
+    """Of slots that subscribers ask for in vain, and that are not noted as lost."""
+    for name in sorted(names):
+        text = f"a subscriber asks for replication slot {name}, which does not exist, so"
+        if table := copied_table(name):
+            text += " one of its tables gets no changes"
+            hint = f"there, `SELECT {table}::regclass` names the table; copy it again"
+        else:
+            text += " it gets no changes"
+            hint = "copy its data again with a new slot, or stop it"
+        if not name.startswith("pgstead_"):
+            hint += " (docs/logical-replication.md)"
+            yield Finding(text, "slot", hint, key=f"slot {name}")
 
 
 def invalid_words(name: str) -> str:

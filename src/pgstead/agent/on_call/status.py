@@ -17,6 +17,7 @@ from typing import Any
 
 from pgstead.agent.alerts.checks import CheckedServer, server_findings, sorts_differently
 from pgstead.agent.alerts.finding import BACKUPS, DISK, DOWN, NOTICE, UNCHECKED, Finding
+from pgstead.agent.alerts.journal_checks import journal_findings
 from pgstead.agent.alerts.limits import A_DAY, ETCD_SHARE, LATE_WAL
 from pgstead.agent.alerts.problems import (
     ANY_FILE,
@@ -206,7 +207,9 @@ def _checks(card: Card) -> Section:
     except OSError as error:
         return Section([(f"not checked: {error}",)])
     free = min((shutil.disk_usage(one).free for one in card.folders), default=None)
-    found = server_findings(CheckedServer(card.own.name, facts, ANY_FILE, free))
+    server = CheckedServer(card.own.name, facts, ANY_FILE, free)
+    unit = card.units.get("patroni") or card.units.get("postgres")
+    found = [*server_findings(server), *journal_findings(server, unit)]
     notes: list[Sequence[str]] = [("note:", one) for one in found if one.severity is NOTICE]
     return Section(notes, [finding for finding in found if finding.severity is not NOTICE])
 

@@ -53,6 +53,14 @@ class ReplicationStatements(Statements):
         rows = self.rows("select slot_name, active from pg_catalog.pg_replication_slots")
         return tuple(Slot(*row) for row in rows)
 
+    def slots_with_readers(self) -> set[str]:
+        """Those that somebody reads, or, from PostgreSQL 14 on, has read transactions from."""
+        names = {slot.name for slot in self.slots() if slot.active}
+        if self.rows("select pg_catalog.to_regclass('pg_catalog.pg_stat_replication_slots')")[0][0]:
+            read = "select slot_name from pg_catalog.pg_stat_replication_slots where total_txns > 0"
+            names.update(name for (name,) in self.rows(read))
+        return names
+
     def logical_slots(self) -> tuple[LogicalSlot, ...]:
         """The slots of subscribers."""
         rows = self.rows(

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from pgstead.agent.alerts.problems import how_to_drop, is_subscribers
+from pgstead.agent.alerts.problems import copied_table, how_to_drop, is_subscribers
 from pgstead.agent.common.units import format_size
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
@@ -331,6 +331,27 @@ def wait_copied(scope: PatroniScope) -> None:
     """Return once every standby that may take over has the slots. Raises `NotReady`."""
     if possible(scope.first.settings) and (view := patroni_view.look(scope)):
         _wait_copies(scope, [node.name for node in view.candidates(view.expected)], usable=True)
+        if view.leader and (machine := scope.machine_of(view.leader.name)):
+            _wait_first_copies(scope, scope.members[machine])
+
+
+def _wait_first_copies(scope: PatroniScope, leader: PatroniMember) -> None:
+    """A subscriber can repeat a table's first copy, but not once it reads that copy's own slot."""
+
+    def being_read() -> list[str]:
+        with suppress(ClientError), as_superuser(scope, leader) as server:
+            return sorted(filter(copied_table, server.slots_with_readers()))
+        return []
+
+    wait(
+        lambda: not being_read(),
+        deadline=COPY_SECONDS,
+        what="a subscriber's new tables to catch up",
+        error=lambda: f"only the leader has replication slot {', '.join(being_read())}",
+        interval=(0.2, 1.0),
+        hint="a switchover would leave them without changes, so try again when they have; if that"
+        " subscriber is gone, drop the slot with pg_drop_replication_slot()",
+    )
 
 
 def _wait_copies(scope: PatroniScope, members: Collection[str], *, usable: bool = False) -> None:

@@ -34,21 +34,29 @@ def checks_task(site: Site) -> Task | None:
     """It finds problems inside the server for the task `alerts`, if that has a recipient."""
     if alerts_task(site) is None or not recipient_of(site.stack).listens:
         return None
-    return Task(CHECKS_TASK, "alerts/checks_task.py", checks_settings(site.machine, site.machines))
+    settings = checks_settings(site.machine, site.machines)
+    units = {} if site.context.in_user_data else _units_of(site, site.machine)
+    if unit := units.get("patroni") or units.get("postgres"):
+        settings["unit"] = unit
+    return Task(CHECKS_TASK, "alerts/checks_task.py", settings, reads_journal=bool(unit))
 
 
 def services_task(site: Site) -> Task | None:
     """It tells the task `alerts` why a server on its host is down. User data has no room for it."""
     if checks_task(site) is None or site.context.in_user_data:
         return None
-    units = {}
-    for one in watched_by(site.machine, site.machines):
-        if one.address == site.machine.address:
-            prefix = unit_prefix(site.stack.name, one.name) * site.context.facts.shares_host
-            names = (each.name for each in one.software.services if not each.guest_only)
-            units[one.name] = {name: unit_of(prefix + name) for name in names if name != AGENT}
+    watched = watched_by(site.machine, site.machines)
+    beside = (machine for machine in watched if machine.address == site.machine.address)
+    units = {machine.name: _units_of(site, machine) for machine in beside}
     settings = {"machine": site.machine.name, "units": units}
     return Task("services", "alerts/services_task.py", settings, reads_journal=True)
+
+
+def _units_of(site: Site, machine: Machine) -> dict[str, str]:
+    """The units of its services, by their names."""
+    prefix = unit_prefix(site.stack.name, machine.name) * site.context.facts.shares_host
+    names = (service.name for service in machine.software.services if not service.guest_only)
+    return {name: unit_of(prefix + name) for name in names if name != AGENT}
 
 
 def checks_settings(machine: Machine, machines: Sequence[Machine]) -> dict[str, object]:
