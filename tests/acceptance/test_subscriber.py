@@ -165,6 +165,10 @@ def a_subscriber_with_a_members_name_goes_on_but_does_not_count(cluster: Publish
     kill(cluster.stack, other)
     cluster.ledger.goes_on(30)
     cluster.restart(other)
+    eventually(lambda: len(cluster.stack.status()["problems"]) == 1, 180)
+    cluster.stack.run("switchover", str(cluster.stack.file), "--yes")
+    cluster.stack.up()
+    cluster.subscriber.assert_agrees(cluster.ledger)
     server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {own}")
     cluster.stack.becomes_whole(180)
 
