@@ -14,7 +14,7 @@ import pytest
 
 from pgstead.agent.daemon.keys import TIMELINE_KEYS
 from pgstead.engine.resource import Data
-from pgstead.errors import ClientError
+from pgstead.errors import ClientError, PgsteadError
 from support import killer
 from support.members import eventually, members, power_off, processes, session_of
 from support.processes import suspended
@@ -92,6 +92,27 @@ def test_the_newest_member_goes_on_and_nobody_sees_its_stale_keys(own_folder: Pa
         etcd = members(stack).etcd
         assert (len(etcd.members()), [key.value for key in etcd.range("/kept")]) == (5, ["yes"])
         assert servers.started() == started
+
+
+def test_members_that_restart_without_their_data_count_as_lost(own_folder: Path) -> None:
+    with stack_in(own_folder, "t-emptied") as stack:
+        stack.write(layout(etcd=3, postgres=1))
+        stack.up()
+        stop_sentinel(stack)
+        members(stack).etcd.put("/kept", "yes")
+        emptied = ("etcd-2", "etcd-3")
+        power_off(stack, *emptied)
+        for name in emptied:
+            (data,) = stack.root.glob(f"machines/{name}/**/etcd/member")
+            rmtree(data)
+            with suppress(PgsteadError):
+                power_on(stack, name)
+            eventually((data / "snap/db").exists)
+        assert stack.json("etcd", "recover", str(stack.file), "--yes")["survivor"] == "etcd-1"
+        stack.up()
+        stack.becomes_whole(180)
+        etcd = members(stack).etcd
+        assert (len(etcd.members()), [key.value for key in etcd.range("/kept")]) == (3, ["yes"])
 
 
 @pytest.mark.parametrize("role", ["leader", "standby"])

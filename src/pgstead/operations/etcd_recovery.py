@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial, reduce
 from pathlib import Path
@@ -18,7 +19,7 @@ from pgstead.clusters.patroni.stale_keys import (
     read_first_holder,
 )
 from pgstead.engine.resource import Data, Observed, Step, Steps, Unknown
-from pgstead.errors import Refused
+from pgstead.errors import PlatformError, Refused
 from pgstead.machine import path
 from pgstead.membership import administrator
 from pgstead.modules.etcd_server.machine import DATA
@@ -69,7 +70,8 @@ def recover(
         lost = {m.name for m in session.machines if observed.get(f"machine.{m.name}") is None}
         if (earlier := unfinished.load()) and earlier.survivor in lost:
             unfinished.clear()
-        planned = plan_recovery(clusters, observed, partial(_committed_index, session))
+        committed, has_log = partial(_committed_index, session), partial(_may_have_log, session)
+        planned = plan_recovery(clusters, observed, committed, has_log)
         require_no_quorum(clusters[planned.cluster], planned.survivor)
         if not accept(planned):
             return None
@@ -103,6 +105,7 @@ def plan_recovery(
     clusters: Mapping[str, EtcdCluster],
     observed: Mapping[str, Observed],
     committed: Callable[[str], int],
+    has_log: Callable[[str], bool] = lambda _: True,
 ) -> Recovery:
     """A member that is only out of reach could come back, and form a second cluster with others."""
     for cluster in clusters.values():
@@ -114,13 +117,15 @@ def plan_recovery(
                 f"{', '.join(away)} cannot be reached, and may still have etcd's data",
                 hint="bring the hosts back, or reinstall or replace those that are lost for good",
             )
+        emptied = [machine for machine in left if not has_log(machine)]
+        left = [machine for machine in left if machine not in emptied]
         if not left:
             hint = f"`pgstead up --recreate {cluster.address}` starts it anew"
             raise Refused(f"no member of etcd cluster {cluster.name} has data", hint=hint)
         if len(left) < quorum(len(seen)):
             if left[1:]:
                 left.sort(key=committed, reverse=True)
-            return Recovery(cluster.name, left[0], lost, tuple(left[1:]))
+            return Recovery(cluster.name, left[0], lost, (*left[1:], *emptied))
     raise Refused(
         "no etcd cluster of this stack has lost most of its members",
         hint="`pgstead up` starts members that are stopped, and replaces single lost ones",
@@ -135,6 +140,15 @@ def require_no_quorum(cluster: EtcdCluster, survivor: str) -> None:
         if view is None or len(view.seats) > 1:
             hint = "`pgstead up` adds or moves its members"
             raise Refused(f"etcd cluster {cluster.name} has its quorum", hint=hint)
+
+
+def _may_have_log(session: Session, machine: str) -> bool:
+    """An etcd that fails to start on an empty disk creates its other files again."""
+    with suppress(PlatformError):
+        script = 'test -d "$1/member/wal" || echo none'
+        argv = as_user("etcd", ["sh", "-c", script, "sh", path(DATA)])
+        return session.platform.reach(machine).run(argv).stdout.strip() != "none"
+    return True
 
 
 def _committed_index(session: Session, machine: str) -> int:

@@ -98,7 +98,7 @@ class EtcdMachines:
         )
 
     def _has_data(self, machine: Machine, view: View | None) -> bool:
-        """Whether there is a data folder that etcd has written to.
+        """Whether there is a raft log: an etcd that fails to start creates its other files.
 
         A volume that the user provided cannot be looked into while its machine is gone: it
         holds data if the member has served before, and none if the member is new.
@@ -106,7 +106,8 @@ class EtcdMachines:
         folders = [d.path for d in machine.software.directories if d.data]
         with suppress(PlatformError):
             reach = self.platform.reach(machine.name)
-            return any(reach.run(["test", "-e", path(f"{f}/member")]).code == 0 for f in folders)
+            logs = (path(f"{folder}/member/wal") for folder in folders)
+            return any(reach.run(["test", "-e", log]).code == 0 for log in logs)
         kept = self.platform.keeps_data(machine.name)
         return self._has_served(machine, view) if kept is None else kept
 
