@@ -6,31 +6,27 @@ import shutil
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
-from pgstead.agent.backups.repository_names import backups_title
-from pgstead.clusters.backups import calls
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
 from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource, Steps
-from pgstead.errors import PlatformError, SpecError, StateError
+from pgstead.errors import SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
 from pgstead.modules.parts import postgresql
 from pgstead.modules.patroni_server import release
 from pgstead.operations import alerts, platforms
+from pgstead.operations.backups.last_writes import archive_before_deletion
 from pgstead.operations.backups.places import all_wanted, remembered
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
-from pgstead.operations.session import Session, archives, observe, open_session
+from pgstead.operations.session import Session, observe, open_session
 from pgstead.operations.sites import other_site, source
 from pgstead.operations.up import apply_plan
-from pgstead.parallel import side_by_side
 from pgstead.platforms.guests.attributes import GIVEN_DATA
-from pgstead.spec.backup import Backup
 
 
 def destroy(
@@ -71,9 +67,9 @@ def destroy(
             asking.warn(tuple(f"this data will be deleted, too: {one}" for one in doomed.old_data))
         if not asking.accept(made):
             return Destroyed((), (), accepted=False)
-        if delete_data and not delete_backups:
-            asking.warn(_archive_last_writes(session, made))
         _hold_agents(session)
+        if delete_data and not delete_backups:
+            asking.warn(archive_before_deletion(session, made))
         removed = run_recorded(
             session,
             "destroy",
@@ -117,26 +113,6 @@ def _hold_agents(session: Session) -> None:
         other = replace(session)
         other.platform = session.platform
         session.closing.enter_context(other.holds.agents("destroy"))
-
-
-def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
-    """So that the backups have all of the data that is deleted; gives warnings."""
-    repositories = list((session.stack.backup or Backup()).of_each_repository())
-
-    def archive(repository: str, machine: str) -> str:
-        try:
-            calls.archive_last_writes(session, machine, repository)
-        except calls.Failed as error:
-            which = backups_title("the backups", repository if repositories[1:] else "")
-            return f"{which} may lack the last writes: {error.message}"
-        except PlatformError:  # a machine that is down has none
-            pass
-        return ""
-
-    deleted = (one for one in made.pending if one.action is Action.DELETE)
-    members = [one.name for one in deleted if one.recorded and archives(one.recorded)]
-    warnings = (side_by_side(partial(archive, name), members) for name in repositories)
-    return tuple(filter(None, (max(each, default="") for each in warnings)))
 
 
 def _repositories(session: Session) -> tuple[str, ...]:

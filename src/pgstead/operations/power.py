@@ -11,6 +11,7 @@ from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.work import stop_cleanly
+from pgstead.engine.resource import Recorded
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -107,6 +108,16 @@ def stop_servers(session: Session, machine: str, *services: str) -> None:
         groups = group(session.machines, platform=session.platform)
         stop = partial(_systemctl, session, machine, "stop", services)
         stop_cleanly(groups, machine, stop, checkpoint=False)
+
+
+def stop_recorded_server(session: Session, recorded: Recorded) -> None:
+    """As `stop_servers` does for PostgreSQL, on a machine that the stack file need not have."""
+    machine = recorded.address.removeprefix("machine.")
+    if session.platform.kind == "local":
+        session.platform.stop(machine)
+    else:
+        service = "patroni" if "service:patroni" in recorded.values else "postgres"
+        _systemctl(session, machine, "stop", (service,))
 
 
 def start_servers(session: Session, machine: str, *services: str) -> None:

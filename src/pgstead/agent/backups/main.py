@@ -27,6 +27,7 @@ from pgstead.agent.backups.own_line import record_strays
 from pgstead.agent.backups.preview import open_preview
 from pgstead.agent.backups.relay import relay_duty
 from pgstead.agent.backups.replacement import (
+    archive_rest,
     clean_up_restore,
     clear_data,
     confirm_restore,
@@ -95,6 +96,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "recover": recover_copy,
     "relay": relay_duty,
     "replace": replace_data,
+    "rest": archive_rest,
     "restore": restore_copy,
     "room": restore_room,
     "standby-folders": prepare_standby,

@@ -205,7 +205,7 @@ def replace_data(server: Server, **wanted: Any) -> None:
             copy, journal = _restore_anew(server, request)
         if journal.phase < _RECOVERED:
             if not request.target and journal.same_cluster:
-                _archive_rest(server)
+                archive_rest(server)
             _recover(server, copy, journal, request, promote=True)
         if journal.phase < _PLACED:
             _swap(server, copy, journal)
@@ -503,7 +503,7 @@ def _is_outdated(
     )
 
 
-def _archive_rest(server: Server) -> None:
+def archive_rest(server: Server) -> None:
     """Archive what a leader has left when it stopped: it does not wait long for a repository.
 
     Raises `Failure` unless one of those that the recovery reads has taken all of it.

@@ -34,6 +34,9 @@ _NOT_TODAYS = (2, 78)
 _PROGRESS_SECONDS = 2.0
 
 
+LAST_WAL = "the last WAL to be archived"
+
+
 class Failed(NotReady):
     """The program said that it cannot do something. `kind` is its word for the reason, if any."""
 
@@ -138,11 +141,14 @@ def follow(
     return answer.result()
 
 
-def archive_last_writes(session: HasPlatform | Platform, machine: str, repository: str) -> None:
-    """Wait until that repository has all that the machine has written. Raises `Failed`."""
+def archive_last_writes(session: HasPlatform | Platform, machine: str, repository: str) -> bool:
+    """Wait until that repository has all that the machine has written. Raises `Failed`.
+
+    Returns whether its server takes writes.
+    """
     server = {"repository": repository}
     ask(session, machine, "probe", server=server)  # soon tells that it is unavailable
-    follow(session, machine, "flush", what="the last WAL to be archived", server=server)
+    return bool(follow(session, machine, "flush", what=LAST_WAL, server=server))
 
 
 def _within(event: threading.Event, seconds: float) -> bool:
