@@ -11,7 +11,8 @@ from pgstead.clusters.logins import superuser_login
 from pgstead.waiting import wait
 from support.backups import backed_up, execute, now
 from support.closed import trying
-from support.members import session_of
+from support.ledger import writing
+from support.members import eventually, members, session_of
 from support.memory import beside_file, stack_in_memory
 from support.stack import SMALL, Stack
 from support.webhook import webhook
@@ -103,6 +104,29 @@ def test_a_server_that_is_not_named_does_not_come_back_empty() -> None:
             stack.run("restore", "--server", "db", "--to", moment, "--yes")
         assert False not in seen
         assert [execute(uri, HAS_DATA) for uri in uris] == [[False], [True]]
+
+
+def test_neither_destroy_nor_the_rest_of_a_restore_loses_a_commit() -> None:
+    with stack_in_memory("t-closed") as stack:
+        cluster = {**SMALL, "postgres": {"members": 3}}
+        stack.write(cluster, platform=beside_file(stack), backup={"verify": False})
+        stack.up()
+        backed_up(stack)
+        with writing(stack.dsn("--with-password")) as ledger:
+            ledger.goes_on()
+            stack.run("destroy", "--yes", "--delete-data")
+            kill_at(stack, "wait until all are healthy", "--latest", "--yes")
+            ledger.goes_on()
+            assert "does not have all of its data" not in str(stack.status())
+            servers, first = members(stack), stack.leader()
+            servers.api(first).switchover(first)
+            eventually(lambda: servers.up("primary") - {first} != set(), 60)
+            ledger.goes_on()
+            leader = stack.leader()
+            timeline = servers.timeline(leader)
+            stack.run("restore")
+            ledger.goes_on()
+            assert (stack.leader(), servers.timeline(leader)) == (leader, timeline)
 
 
 def kill_at(stack: Stack, step: str, *words: str) -> None:

@@ -93,8 +93,8 @@ KINDS = {
         "a restore",
         "pgstead.operations.backups.restore_plan:Restoring",
         ended_by=("restore",),
-        message="a restore of {stack} was interrupted, and its PostgreSQL is unavailable",
-        hint="`pgstead restore {file}` finishes it, or give it another target",
+        message="a restore of {stack} was interrupted, so its PostgreSQL may not serve",
+        hint="`pgstead restore {file}` finishes it; another target would also undo later writes",
         defaults=True,
     ),
     "upgrade": Kind(

@@ -211,7 +211,8 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
             f"another receiver of WAL has the name of the member {name}, so commits avoid that"
             " member, or the receiver is disconnected again and again",
             "commits",
-            "give it another application_name, which by default is a subscription's name",
+            "give it another application_name, which by default is a subscription's name; this"
+            " ends a minute later",
             key=f"namesake {name}",
         )
 

@@ -177,14 +177,15 @@ def carry_out(
             tell=tell,
         )
     except Interrupted:
-        if run.stopped:
+        if not run.stopped:
+            _put_back_old_data(run)
+            session.journal.restoring.clear()
+            raise Interrupted(
+                f"interrupted: nothing was stopped, and {target.name} is as it was",
+                hint="run the same command again to restore it",
+            ) from None
+        if session.journal.restoring.exists():  # or else its last step has ended meanwhile
             raise
-        _put_back_old_data(run)
-        session.journal.restoring.clear()
-        raise Interrupted(
-            f"interrupted: nothing was stopped, and {target.name} is as it was",
-            hint="run the same command again to restore it",
-        ) from None
     kept = f"{planned.machine}: {', '.join(run.kept)}" if run.kept else None
     lacks = asdict(outcome(session, run.target, planned, run.notes))
     return Restored(
@@ -219,7 +220,7 @@ def _steps(run: _Run) -> Iterator[Step]:
     if is_new:
         yield Step("note that applications may log in", partial(record_open, session, target.name))
         target = run.target = only_target(session, target.name)
-    if target.scope is not None:
+    if target.scope is not None and not planned.prepared:
         yield Step(
             "have etcd forget who led", partial(_reset_patroni_keys, session, target, planned)
         )
@@ -517,7 +518,10 @@ def _put_back_old_data(run: _Run) -> bool:
 
 
 def _reset_patroni_keys(session: Session, target: Servers, planned: Restoring) -> None:
-    """Keep only the cluster's identity and settings in etcd: the leader named there is gone."""
+    """Keep only the cluster's identity and settings in etcd: the leader named there is gone.
+
+    Later it would depose a leader that serves, and spare a stale member the promotion guard.
+    """
     scope = target.scope
     assert scope is not None  # noqa: S101 - the caller has checked
     client = _etcd(session, scope)
@@ -526,6 +530,7 @@ def _reset_patroni_keys(session: Session, target: Servers, planned: Restoring) -
     give_up_slots(client, scope.prefix, planned, declared)
     if planned.system is not None:  # the identifier of the restored data
         client.put(f"{scope.prefix}initialize", planned.system)
+    record_plan(session, replace(planned, recovered=True, prepared=True))
 
 
 def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:

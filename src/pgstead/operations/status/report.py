@@ -350,7 +350,8 @@ def _state_problems(session: Session) -> Iterable[Finding]:
     for refused in session.journal.unfinished.values():
         if isinstance(refused, Unreadable) or session.is_idle:
             yield Finding(refused.message, "unfinished", refused.hint or "")
-    if session.journal.filling.exists() and session.is_idle:
+    is_told = session.journal.restoring.exists() and not session.journal.closed
+    if session.journal.filling.exists() and session.is_idle and not is_told:
         words = f"{session.stack.name} does not have all of its data from the backups yet"
         if closed := session.journal.closed:
             words += f", so applications cannot log in to {', '.join(sorted(closed))}"

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.agent.common.progress import Amount
+from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.agent.upgrades.fallback import NAME
@@ -446,8 +447,13 @@ class Upgrade(Checks):
         if patroni_view.leader(scope) is not None:
             return
         client = self._etcd()
-        key = f"{scope.prefix}config"
-        config = json.loads(next(one.value for one in client.range(key) if one.key == key))
+        key, entries = f"{scope.prefix}config", client.range(scope.prefix)
+        stored = {entry.key.removeprefix(scope.prefix): entry.value for entry in entries}
+        config = json.loads(stored["config"])
+        last = json.loads(stored.get(LAST_LEADER_KEY, "{}")).get("member")
+        first_leaders = {None, *(scope.members[name].name for name in (leader, self.note.leader))}
+        if system and stored.get("initialize") == system and last not in first_leaders:
+            return  # that run's leader was replaced, and may lack commits
         config.pop("pause", None)
         config |= {"pause": True} if paused else {}
         config["ignore_slots"] = ignoring(config, way.databases if way and following else ())
