@@ -16,7 +16,7 @@ import pytest
 
 from pgstead.drills.table import TABLE
 from support.ledger import Ledger, writing
-from support.members import Members, eventually, kill, members
+from support.members import Members, eventually, kill, members, power_off
 from support.other_receivers import assert_namesakes_acknowledge_nothing, namesake
 from support.released_backups import released_command
 from support.stack import UNTUNED, Stack, stack_in
@@ -390,9 +390,9 @@ def test_an_accepted_loss_puts_a_held_subscriber_in_doubt(own_folder: Path) -> N
         stack, leader = cluster.stack, cluster.await_copies()
         standby = min(cluster.servers.postgres.keys() - {leader})
         with cluster.subscriber.paused():
-            kill(stack, standby)
+            power_off(stack, standby)  # the supervisor would restart what is merely killed
             cluster.ledger.goes_on()
-            kill(stack, leader)
+            power_off(stack, leader)
             eventually(lambda: "no leader" in str(stack.status()["problems"]), 90)
             stack.run("failover", str(stack.file), "--yes", "--accept-loss")
             eventually(lambda: SKIPPED in str(stack.status()["problems"]), 60)
