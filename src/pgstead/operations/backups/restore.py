@@ -66,6 +66,10 @@ from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for
 LEADER_KEYS = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
 """Patroni's keys that name a leader or a WAL position; a restore makes them wrong."""
 
+_PREPARED = "restore-prepared"
+"""The journal's entry for a restore whose data may lead already. It is no field of the plan, since
+earlier releases could not read that then."""
+
 REWIND_SECONDS, REPLAY_SECONDS = 1800.0, 120.0
 """Seconds for a member to be rewound, and then to replay more WAL, before it is copied again."""
 
@@ -200,7 +204,13 @@ def unfinished(session: Session) -> Restoring | None:
 
 def record_plan(session: Session, planned: Restoring) -> None:
     """Record the plan in the state, so that the next run can finish it."""
+    session.journal.entry(_PREPARED).clear()
     session.journal.restoring.write(planned)
+
+
+def _record_end(session: Session) -> None:
+    session.journal.restoring.clear()
+    session.journal.entry(_PREPARED).clear()
 
 
 def _steps(run: _Run) -> Iterator[Step]:
@@ -220,7 +230,7 @@ def _steps(run: _Run) -> Iterator[Step]:
     if is_new:
         yield Step("note that applications may log in", partial(record_open, session, target.name))
         target = run.target = only_target(session, target.name)
-    if target.scope is not None and not planned.prepared:
+    if target.scope is not None and session.journal.entry(_PREPARED).read() != _identity(planned):
         yield Step(
             "have etcd forget who led", partial(_reset_patroni_keys, session, target, planned)
         )
@@ -236,7 +246,7 @@ def _steps(run: _Run) -> Iterator[Step]:
     yield Step(title, partial(converge_content, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
     yield Step("remove what is no longer needed", cleaning)
-    yield Step("note that it is done", session.journal.restoring.clear)
+    yield Step("note that it is done", partial(_record_end, session))
 
 
 def _data_steps(run: _Run) -> Iterator[Step]:
@@ -530,7 +540,11 @@ def _reset_patroni_keys(session: Session, target: Servers, planned: Restoring) -
     give_up_slots(client, scope.prefix, planned, declared)
     if planned.system is not None:  # the identifier of the restored data
         client.put(f"{scope.prefix}initialize", planned.system)
-    record_plan(session, replace(planned, recovered=True, prepared=True))
+    session.journal.entry(_PREPARED).write(_identity(planned))
+
+
+def _identity(planned: Restoring) -> list[str]:
+    return [planned.target, planned.backup, planned.goal, planned.keep]
 
 
 def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:

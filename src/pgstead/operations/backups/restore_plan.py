@@ -83,7 +83,6 @@ class Restoring:
     `backup` is the label of the one that it begins with, `machine` whose data it is restored to,
     and `keep` the suffix under which its former data stays; empty where it is
     overwritten. `recovered` tells that the data is there, and only the others have to follow.
-    Once etcd is `prepared` for it, applications may have written, and another member may lead.
     Where another cluster's data comes here, `system` is its identifier; if it is another stack's,
     `origin` is that stack's file and the target's name there. `folder` is where its backups were
     found, if they have to be brought here first. For the user: `timeline_number`, the most `wal`
@@ -124,7 +123,6 @@ class Restoring:
     notes: tuple[str, ...] = ()
     place: int | None = None
     continues: bool = False
-    prepared: bool = False
 
     def is_for(self, wanted: Wanted) -> bool:
         """Whether this restore has the cluster and the recovery target of `wanted`."""
