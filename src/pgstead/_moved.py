@@ -276,9 +276,10 @@ NAMES = {
     },
     "operations.backups.inventory": {"agent.common.units": "size_in_words=format_size"},
     "operations.backups.restore": {
-        "operations.backups.restore": "FOLLOWS=LEADER_SECONDS FORGOTTEN=LEADER_KEYS"
+        "clusters.patroni.appointment": "FORGOTTEN=LEADER_KEYS forget=forget_leader",
+        "operations.backups.restore": "FOLLOWS=LEADER_SECONDS"
         " REWINDS=REWIND_SECONDS STARTS=REPLAY_SECONDS come_from=prepare_source"
-        " follow=start_standbys forget=forget_leader lead=start_leader note=record_plan",
+        " follow=start_standbys lead=start_leader note=record_plan",
         "operations.backups.restore_plan": "FLUSHED Wanted Restoring make_plan flush options"
         " source=machine_to_restore",
     },

@@ -4,17 +4,21 @@ import shutil
 from datetime import datetime
 from typing import Any
 
+import psutil
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.clusters.logins import superuser_login
+from pgstead.clusters.patroni.steps import patch, switch_over
 from pgstead.waiting import wait
 from support.backups import backed_up, execute, now
 from support.closed import trying
 from support.ledger import writing
-from support.members import eventually, members, session_of
+from support.members import eventually, members, power_off, session_of
 from support.memory import beside_file, stack_in_memory
 from support.stack import SMALL, Stack
+from support.stale_member import leave_behind
 from support.webhook import webhook
 
 pytestmark = [
@@ -124,9 +128,64 @@ def test_neither_destroy_nor_the_rest_of_a_restore_loses_a_commit() -> None:
             ledger.goes_on()
             leader = stack.leader()
             timeline = servers.timeline(leader)
-            stack.run("restore")
+            kill_at(stack, "wait until all are healthy")
             ledger.goes_on()
             assert (stack.leader(), servers.timeline(leader)) == (leader, timeline)
+            switch_over(*servers.groups.patroni.values(), leader, first)
+            leave_behind(stack, ledger, first, leader)
+            stack.run("restore")
+            ledger.goes_on()
+
+
+def all_crash(stack: Stack) -> None:
+    power_off(stack, *(machine.name for machine in stack.root.glob("machines/*")))
+
+
+def is_stopped(stack: Stack) -> None:
+    stack.run("stop", "--yes")
+
+
+def is_removed_with_its_data_kept(stack: Stack) -> None:
+    stack.run("destroy", "--yes")
+
+
+def the_leaders_disk_is_lost_and_one_standby_lags(stack: Stack) -> None:
+    leader = stack.leader()
+    power_off(stack, min(members(stack).postgres.keys() - {leader}))
+    execute(stack.dsn(), "CREATE TABLE last AS SELECT generate_series(1, 1000)")
+    power_off(stack, leader)
+    shutil.rmtree(stack.machine(leader) / "var/lib/postgresql/data")
+
+
+def patroni_is_paused_and_the_leader_frozen(stack: Stack) -> None:
+    leader, servers = stack.leader(), members(stack)
+    patch(*servers.groups.patroni.values(), {"pause": True})
+    psutil.Process(int(read_postmaster(servers.setting(leader, "data_directory")).pid)).suspend()
+
+
+FAULTS = (all_crash, is_stopped, is_removed_with_its_data_kept)
+OF_A_CLUSTER = (
+    the_leaders_disk_is_lost_and_one_standby_lags,
+    patroni_is_paused_and_the_leader_frozen,
+)
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_destroy_archives_every_commit_although_no_leader_answers(layout: str) -> None:
+    given: dict[str, Any] = {"cluster": {**SMALL, "postgres": {"members": 3}}}
+    if layout == "standalone":
+        given = {**LAYOUTS[layout], "modules": {"db": SERVER}}
+    with stack_in_memory("t-closed") as stack:
+        stack.write(**given, platform=beside_file(stack), backup={"verify": False})
+        stack.up()
+        backed_up(stack)
+        with writing(stack.dsn("--with-password")) as ledger:
+            for fault in (*OF_A_CLUSTER * (layout == "cluster"), *FAULTS):
+                ledger.goes_on(rows=20)
+                fault(stack)
+                assert "may lack" not in stack.run("destroy", "--yes", "--delete-data").stderr
+                stack.run("restore", "--latest", "--yes")
+                assert not ledger.lost(), fault.__name__
 
 
 def kill_at(stack: Stack, step: str, *words: str) -> None:

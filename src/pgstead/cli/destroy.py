@@ -61,6 +61,7 @@ def destroy(
             delete_backups=delete_backups,
             former=former,
             announce=announced.append,
+            accept_loss=lambda: confirm("Delete the data anyway?", yes=yes),
         )
     if form is Format.JSON:
         print_json(asdict(done))

@@ -6,19 +6,20 @@ import shutil
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
 from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource, Steps
-from pgstead.errors import SpecError, StateError
+from pgstead.errors import Refused, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
 from pgstead.modules.parts import postgresql
 from pgstead.modules.patroni_server import release
 from pgstead.operations import alerts, platforms
-from pgstead.operations.backups.last_writes import archive_before_deletion
+from pgstead.operations.backups.last_writes import archive_before_removal
 from pgstead.operations.backups.places import all_wanted, remembered
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
@@ -37,6 +38,7 @@ def destroy(
     delete_backups: bool = False,
     former: str | None = None,
     announce: Callable[[Deletion], None] | None = None,
+    accept_loss: Callable[[], bool] | None = None,
 ) -> Destroyed:
     """Remove every resource that was made, then what they shared and the materials.
 
@@ -47,6 +49,7 @@ def destroy(
     nothing, if a resource cannot be seen.
 
     `announce` gets what will be deleted, before the question; without it, old data gets a warning.
+    `accept_loss` is asked after a warning that the backups may lack data that is to be deleted.
     """
     with open_session(file, command="destroy", name=former) as session:
         if former:
@@ -68,8 +71,9 @@ def destroy(
         if not asking.accept(made):
             return Destroyed((), (), accepted=False)
         _hold_agents(session)
-        if delete_data and not delete_backups:
-            asking.warn(archive_before_deletion(session, made))
+        if not delete_backups:
+            warn = partial(_warn_of_loss, file, asking, accept_loss if delete_data else None)
+            archive_before_removal(session, made, warn, deletes=delete_data)
         removed = run_recorded(
             session,
             "destroy",
@@ -90,6 +94,14 @@ def destroy(
         places = (*kept, backups) if backups else kept
         deleted = replace(doomed, old_data=gone)
         return Destroyed(removed, places, deleted, backups=backups, repositories=elsewhere)
+
+
+def _warn_of_loss(
+    file: Path, asking: Asking, accept: Callable[[], bool] | None, warnings: tuple[str, ...]
+) -> None:
+    asking.warn(warnings)
+    if accept and not accept():
+        raise Refused("nothing was deleted", hint=f"`pgstead up {file}` starts whatever is stopped")
 
 
 def _of_import(session: Session) -> tuple[str, ...]:

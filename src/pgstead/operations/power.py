@@ -11,7 +11,6 @@ from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.work import stop_cleanly
-from pgstead.engine.resource import Recorded
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -101,23 +100,18 @@ def _named(session: Session, machine: str | None) -> tuple[str, ...]:
 
 
 def stop_servers(session: Session, machine: str, *services: str) -> None:
-    """Stop them to work on their data; a machine with a system of its own stays on for that."""
+    """Stop them to work on their data, and wait for as long as PostgreSQL's shutdown gets on."""
+    groups = group(session.machines, platform=session.platform)
+    stop = partial(stop_services, session, machine, *services)
+    stop_cleanly(groups, machine, stop, checkpoint=False)
+
+
+def stop_services(session: Session, machine: str, *services: str) -> None:
+    """A machine with a system of its own stays on. The stack file need not have it."""
     if session.platform.kind == "local":
         session.platform.stop(machine)
     else:
-        groups = group(session.machines, platform=session.platform)
-        stop = partial(_systemctl, session, machine, "stop", services)
-        stop_cleanly(groups, machine, stop, checkpoint=False)
-
-
-def stop_recorded_server(session: Session, recorded: Recorded) -> None:
-    """As `stop_servers` does for PostgreSQL, on a machine that the stack file need not have."""
-    machine = recorded.address.removeprefix("machine.")
-    if session.platform.kind == "local":
-        session.platform.stop(machine)
-    else:
-        service = "patroni" if "service:patroni" in recorded.values else "postgres"
-        _systemctl(session, machine, "stop", (service,))
+        _systemctl(session, machine, "stop", services)
 
 
 def start_servers(session: Session, machine: str, *services: str) -> None:

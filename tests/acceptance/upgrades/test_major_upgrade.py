@@ -31,7 +31,7 @@ from pgstead.operations.power import start_servers
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.upgrades.checks import Checked
 from pgstead.operations.upgrades.fallback import back
-from pgstead.operations.upgrades.major import upgrade
+from pgstead.operations.upgrades.major import Upgrade, upgrade
 from pgstead.waiting import wait
 from support import debian, lived_in
 from support.awkward_settings import awkward_settings
@@ -42,6 +42,7 @@ from support.lived_in import Contents, contents, differences
 from support.members import eventually, kill, members, session_of
 from support.shared_cluster import shared_cluster
 from support.stack import SMALL, Stack, stack_in
+from support.stale_member import leave_behind
 from support.strict_clients import strict_clients
 
 OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
@@ -383,6 +384,37 @@ def test_killed_at_any_step_it_is_finished_or_taken_back(both: Path) -> None:
         assert [(data / "pg_wal").readlink() for data in data_folders(stack)] == disks
         checked(stack, lived_in.DATABASE)
         assert stack.plan() == {}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("is_spoiled", [False, True])
+def test_the_rest_of_an_undone_upgrade_lets_no_stale_member_lead(
+    three: Stack, *, is_spoiled: bool
+) -> None:
+    """A standby takes over if the leader's old data is spoiled. Then the leader changes again."""
+    servers, former = members(three), three.leader()
+
+    def fail(_work: Upgrade, _positions: object) -> None:
+        if is_spoiled:
+            (mark,) = three.machine(former).glob("**/converted")
+            mark.with_name("spoiled").touch()
+        raise NotReady("no standby can link its files")
+
+    write(three, 17, members=3)
+    with writing(three.dsn()) as ledger:
+        with (
+            patch.dict(os.environ, HOME=str(three.folder / "home")),
+            patch.object(Upgrade, "_link", fail),
+            patch.object(Upgrade, "clean", side_effect=SystemExit),
+            pytest.raises(SystemExit),
+        ):
+            upgrade(three.file, accept=bool, say=print)
+        first = three.leader()
+        assert (first != former) == is_spoiled
+        heir = former if is_spoiled else min(servers.postgres.keys() - {first})
+        leave_behind(three, ledger, first, heir)
+        three.run("upgrade", str(three.file), "--back", "--yes")
+        ledger.goes_on()
 
 
 @contextmanager

@@ -118,3 +118,6 @@ def test_the_old_data_comes_back_unless_the_new_version_wrote_to_it(tmp_path: Pa
     assert leader.back() == {"whole": False}
     assert leader.back() == {"whole": False}, "also when it is asked again"
     assert not leader.fresh.exists()
+    leader.clear()
+    write(leader.data, {TABLE: USED})
+    assert leader.back() == {"whole": True}, "its new copy may have become the leader"

@@ -20,6 +20,7 @@ from typing import Any, NoReturn
 from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wal, is_wal_full
 from pgstead.agent.backups.check import check, remove_leftover
 from pgstead.agent.backups.goal import find_moment, find_point
+from pgstead.agent.backups.last_wal import archive_everything, archive_rest, end_server
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.lost_segment import is_segment_lost
 from pgstead.agent.backups.member import copy_member, prepare_standby, standby_room
@@ -27,7 +28,6 @@ from pgstead.agent.backups.own_line import record_strays
 from pgstead.agent.backups.preview import open_preview
 from pgstead.agent.backups.relay import relay_duty
 from pgstead.agent.backups.replacement import (
-    archive_rest,
     clean_up_restore,
     clear_data,
     confirm_restore,
@@ -79,6 +79,8 @@ VERBS: dict[str, Callable[..., Any]] = {
     "confirm": confirm_restore,
     "copy": copy_member,
     "end": end_job,
+    "end-server": end_server,
+    "everything": archive_everything,
     "expire": expire,
     "flush": flush_archive,
     "full": is_wal_full,

@@ -46,6 +46,7 @@ from pgstead.agent.backups.disks import (
     set_link,
     tablespace_home,
 )
+from pgstead.agent.backups.last_wal import archive_rest
 from pgstead.agent.backups.listing import waiting_files
 from pgstead.agent.backups.own_line import newest_timelines
 from pgstead.agent.backups.recovery import (
@@ -102,7 +103,8 @@ class RestoreRequest:
 
     `labels` are backups to try in turn, `target` has PostgreSQL's settings for where to stop, and
     `wal` is about how many bytes are replayed. `keep` ends the names of the folders that keep the
-    former files; without it they are deleted. `apart` is for data whose original lives on.
+    former files; without it they are deleted. `apart` is for data whose original lives on. No
+    timeline up to `taken` is free.
     """
 
     labels: list[str]
@@ -111,6 +113,7 @@ class RestoreRequest:
     keep: str = ""
     wal: int = 0
     apart: bool = False
+    taken: int = 0
 
     def leads_to(self) -> list[Any]:
         """What decides the result."""
@@ -240,6 +243,7 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
             "created": copy.created,
             "remarks": journal.remarks,
             "last_commit": journal.last_commit,
+            "timeline": newest_history(server.data),
         }
 
 
@@ -431,7 +435,7 @@ def _skip_used_timelines(
     elif is_alone and not request.apart:
         # The lost cluster may have gone on in the repository that is not read.
         highest = max(highest, own) + _UNSEEN_TIMELINES
-    write_placeholders(copy.data, own, highest)
+    write_placeholders(copy.data, own, max(highest, request.taken))
     return str(latest) if request.timeline == "latest" else request.timeline
 
 
@@ -501,30 +505,6 @@ def _is_outdated(
     return os.path.exists(f"{server.data}/{PG_WAL}/{name}") or fetch_wal(
         server, copy, name, "../history", lambda: "reading the archive"
     )
-
-
-def archive_rest(server: Server) -> None:
-    """Archive what a leader has left when it stopped: it does not wait long for a repository.
-
-    Raises `Failure` unless one of those that the recovery reads has taken all of it.
-    """
-    if os.path.exists(f"{server.data}/standby.signal"):
-        return
-    reasons = {}
-    for each in server.repositories():
-        try:
-            _archive_waiting(each)
-        except Failure as error:
-            reasons[each.repository] = error.message
-    if server.repository in reasons and not (server.then_conf and len(reasons) == 1):
-        raise Failure(f"the last writes cannot be archived: {'; '.join(reasons.values())}")
-
-
-def _archive_waiting(server: Server) -> None:
-    for name in sorted(waiting_files(server)):
-        check_takes_wal(server)
-        words = ["/bin/sh", server.script, "push", f"{PG_WAL}/{name}"]
-        checked(Watch(server).run(words, lambda: "archiving the last WAL", folder=server.data))
 
 
 # -- the server's own folders

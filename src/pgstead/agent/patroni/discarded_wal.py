@@ -42,8 +42,7 @@ def keep_discarded_wal(programs: str, data: str, leader: LeaderWal | None, cause
     Without the `leader`'s history, the newest segments are kept. Returns what was done in words, or
     nothing if the leader has every commit. Raises `OSError`.
     """
-    wal = Path(data, "pg_wal")
-    used = [file for file in sorted(wal.glob("*")) if _holds_wal(file)]
+    wal, used = Path(data, "pg_wal"), written_segments(data)
     if leader is not None and is_ahead(programs, data, leader) is False:
         return ""
     starts = dict(leader.beyond(file.name for file in used)) if leader else {}
@@ -88,6 +87,10 @@ def _remains_last(wal: Path, starts: Mapping[str, int]) -> list[str]:
         return name[:8] != newest and starts[name] >= ends.get(timeline_of(name), 0)
 
     return sorted(starts, key=is_left_over)
+
+
+def written_segments(data: str) -> list[Path]:
+    return [file for file in sorted(Path(data, "pg_wal").glob("*")) if _holds_wal(file)]
 
 
 def _holds_wal(file: Path) -> bool:

@@ -699,6 +699,7 @@ class Upgrade:
         """Remove the data, to be copied from another server."""
         for folder in (self.fresh, self.former, self.data):
             discard(folder)
+        (self.work / "spoiled").unlink(missing_ok=True)  # the copy may lead before the next `back`
 
     # -- once the new version serves
 

@@ -84,7 +84,11 @@ def read_awaited(groups: Groups) -> tuple[str, ...]:
 
 
 def read_view(groups: Groups, scope: PatroniScope) -> EtcdView:
-    stored = etcd_of(groups, scope).range(scope.prefix)
+    return view_through(etcd_of(groups, scope), scope)
+
+
+def view_through(client: EtcdClient, scope: PatroniScope) -> EtcdView:
+    stored = client.range(scope.prefix)
     keys = {
         entry.key.removeprefix(scope.prefix): EtcdValue(
             entry.value, entry.revision, lease=entry.lease

@@ -27,6 +27,7 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd import quarantine
 from pgstead.clusters.etcd.view import RootDenied, as_root, peer_url, roles, serving
 from pgstead.clusters.groups import EtcdCluster
+from pgstead.clusters.patroni.appointment import forget_leader
 from pgstead.clusters.patroni.stale_keys import (
     IDENTITY,
     delete_stale_keys,
@@ -37,7 +38,6 @@ from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, R
 from pgstead.machine import path
 from pgstead.modules.etcd_server.backup import SERVICE, named_for
 from pgstead.modules.etcd_server.machine import DATA
-from pgstead.operations.backups.restore import forget_leader
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody

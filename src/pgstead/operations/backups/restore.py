@@ -19,8 +19,6 @@ from typing import Any
 
 from pgstead.agent.common.progress import Progress
 from pgstead.agent.common.sql import quote_literal
-from pgstead.agent.daemon.keys import LAST_LEADER_KEY
-from pgstead.agent.failover.observation import LastLeader
 from pgstead.agent.postgres.log_settings import SILENCE_SESSION
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
@@ -31,12 +29,23 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.appointment import describes, forget_leader, last_to_lead
 from pgstead.clusters.patroni.outside_etcd import as_patroni
 from pgstead.clusters.patroni.rebuild_steps import wait_copied
+from pgstead.clusters.patroni.stale_keys import IDENTITY
+from pgstead.clusters.patroni.succession import view_through
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.resource import Step
-from pgstead.errors import ClientError, Interrupted, NotReady, Refused, SpecError, Unreachable
+from pgstead.errors import (
+    ClientError,
+    Interrupted,
+    NotReady,
+    PlatformError,
+    Refused,
+    SpecError,
+    Unreachable,
+)
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
@@ -62,13 +71,6 @@ from pgstead.operations.status import await_serving
 from pgstead.parallel import for_each
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for
-
-LEADER_KEYS = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
-"""Patroni's keys that name a leader or a WAL position; a restore makes them wrong."""
-
-_PREPARED = "restore-prepared"
-"""The journal's entry for a restore whose data may lead already. It is no field of the plan, since
-earlier releases could not read that then."""
 
 REWIND_SECONDS, REPLAY_SECONDS = 1800.0, 120.0
 """Seconds for a member to be rewound, and then to replay more WAL, before it is copied again."""
@@ -102,7 +104,7 @@ class _Run:
     """One run of a restore, and its results so far.
 
     `stopped` means that the servers may be stopped, also by an earlier run. `reads` are the
-    settings with which the machine reads the backups.
+    settings with which the machine reads the backups, and `timeline` is that of its data.
     """
 
     session: Session
@@ -113,6 +115,7 @@ class _Run:
     notes: list[str] = field(default_factory=list)
     reads: Mapping[str, str] = field(default_factory=dict)
     reached: datetime | None = None
+    timeline: int = 0
 
     @property
     def others(self) -> list[str]:
@@ -204,13 +207,7 @@ def unfinished(session: Session) -> Restoring | None:
 
 def record_plan(session: Session, planned: Restoring) -> None:
     """Record the plan in the state, so that the next run can finish it."""
-    session.journal.entry(_PREPARED).clear()
     session.journal.restoring.write(planned)
-
-
-def _record_end(session: Session) -> None:
-    session.journal.restoring.clear()
-    session.journal.entry(_PREPARED).clear()
 
 
 def _steps(run: _Run) -> Iterator[Step]:
@@ -230,10 +227,8 @@ def _steps(run: _Run) -> Iterator[Step]:
     if is_new:
         yield Step("note that applications may log in", partial(record_open, session, target.name))
         target = run.target = only_target(session, target.name)
-    if target.scope is not None and session.journal.entry(_PREPARED).read() != _identity(planned):
-        yield Step(
-            "have etcd forget who led", partial(_reset_patroni_keys, session, target, planned)
-        )
+    if target.scope is not None:
+        yield Step("have etcd forget who led", partial(_reset_patroni_keys, run))
     if is_new:
         yield Step(f"open {first} to applications", partial(push_open_files, session, [first]))
     yield Step(f"start {first}", partial(start_leader, session, target, first))
@@ -246,7 +241,7 @@ def _steps(run: _Run) -> Iterator[Step]:
     yield Step(title, partial(converge_content, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
     yield Step("remove what is no longer needed", cleaning)
-    yield Step("note that it is done", partial(_record_end, session))
+    yield Step("note that it is done", session.journal.restoring.clear)
 
 
 def _data_steps(run: _Run) -> Iterator[Step]:
@@ -327,10 +322,17 @@ def _stop(run: _Run) -> None:
 
 
 def start_leader(session: Session, target: Servers, machine: str) -> None:
-    """Start the machine that has the data, and wait until it leads, before any standby starts."""
+    """Start the machine that has the data, and wait until it leads, before any standby starts.
+
+    If another member has led since an earlier run, the guard may need that one too.
+    """
     start_servers(session, machine, target.service)
     if target.scope is not None:
         scope = target.scope
+        with suppress(ClientError, NotReady, PlatformError):
+            view = view_through(_etcd(session, scope), scope)
+            if (other := last_to_lead(view, scope)) and other != machine:
+                start_servers(session, other, target.service)
         wait(
             lambda: patroni_view.leader(scope) is not None,
             deadline=LEADER_SECONDS,
@@ -399,6 +401,7 @@ def _clear_standbys(run: _Run) -> None:
 def _confirm_data(run: _Run) -> None:
     run.stopped = True
     answer = calls.ask(run.session, run.planned.machine, "confirm", keep=_kept_suffix(run.planned))
+    run.timeline = answer["timeline"]
     run.kept += answer["kept"]
     run.notes += answer["remarks"]
     if last_commit := answer["last_commit"]:
@@ -421,9 +424,8 @@ def _run_on_machine(run: _Run, verb: str, what: str) -> None:
     with _undo_on_failure(run):
         if verb != "restore":
             push_passwords(run.session, run.target, machine, run.planned.dropping)
-        calls.follow(
-            run.session, machine, verb, what=what, server=run.reads, **request_of(run.planned)
-        )
+        request = {**request_of(run.planned), "taken": _recorded_timeline(run)}
+        calls.follow(run.session, machine, verb, what=what, server=run.reads, **request)
 
 
 def prepare_source(session: Session, planned: Restoring) -> dict[str, str]:
@@ -527,24 +529,26 @@ def _put_back_old_data(run: _Run) -> bool:
     return is_back
 
 
-def _reset_patroni_keys(session: Session, target: Servers, planned: Restoring) -> None:
-    """Keep only the cluster's identity and settings in etcd: the leader named there is gone.
-
-    Later it would depose a leader that serves, and spare a stale member the promotion guard.
-    """
-    scope = target.scope
+def _reset_patroni_keys(run: _Run) -> None:
+    """Keep only the cluster's identity and settings in etcd: the leader named there is gone."""
+    session, scope, planned = run.session, run.target.scope, run.planned
     assert scope is not None  # noqa: S101 - the caller has checked
     client = _etcd(session, scope)
-    forget_leader(client, scope.prefix, scope.members[planned.machine].name)
+    if planned.recovered and describes(view_through(client, scope), planned.system, run.timeline):
+        return
     declared = scope.first.settings.get("slots") if session.journal.filling.exists() else None
     give_up_slots(client, scope.prefix, planned, declared)
-    if planned.system is not None:  # the identifier of the restored data
-        client.put(f"{scope.prefix}initialize", planned.system)
-    session.journal.entry(_PREPARED).write(_identity(planned))
+    identity = {IDENTITY: planned.system} if planned.system else {}
+    forget_leader(client, scope.prefix, scope.members[planned.machine].name, identity)
 
 
-def _identity(planned: Restoring) -> list[str]:
-    return [planned.target, planned.backup, planned.goal, planned.keep]
+def _recorded_timeline(run: _Run) -> int:
+    """The last one that a promotion has taken. It may have reached no disk and no archive."""
+    if (scope := run.target.scope) is not None:
+        with suppress(ClientError, Unreachable):  # the recovery may take hours, and needs no etcd
+            view = view_through(_etcd(run.session, scope), scope)
+            return view.last_timeline if describes(view, run.planned.system) else 0
+    return 0
 
 
 def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:
@@ -568,15 +572,3 @@ def _check_etcd(session: Session, target: Servers) -> None:
                 f"a restore of {target.name} needs its etcd: {error.message}",
                 hint=f"if the stack is stopped or broken, run `pgstead up {session.file}` first",
             ) from None
-
-
-def forget_leader(client: EtcdClient, prefix: str, leader: str = "") -> None:
-    """Delete the keys that name a leader or a WAL position in the cluster with that prefix.
-
-    The data of the member `leader` counts from now on, so its promotion needs no other member.
-    """
-    for key in (LAST_LEADER_KEY, *LEADER_KEYS):
-        client.delete_key(f"{prefix}{key}")
-    if leader:
-        client.put(f"{prefix}{LAST_LEADER_KEY}", LastLeader(leader, timeline=0).to_json())
-    client.delete_prefix(f"{prefix}members/")

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.agent.common.progress import Amount
-from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.agent.upgrades.fallback import NAME
@@ -27,6 +26,9 @@ from pgstead.clusters.groups import api, status_of
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.appointment import describes, forget_leader
+from pgstead.clusters.patroni.stale_keys import IDENTITY
+from pgstead.clusters.patroni.succession import view_through
 from pgstead.clusters.pooler.pause import Pause
 from pgstead.clusters.servers import leading
 from pgstead.clusters.upgrades import fallback
@@ -41,7 +43,7 @@ from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.pooler.pgbouncer import SERVICE as PGBOUNCER
 from pgstead.operations import plan as planning
 from pgstead.operations.backups.places import note_upgrade
-from pgstead.operations.backups.restore import etcd_of, forget_leader, start_leader, start_standbys
+from pgstead.operations.backups.restore import etcd_of, start_leader, start_standbys
 from pgstead.operations.connect.endpoints import for_first_write
 from pgstead.operations.first_write import FirstWrite
 from pgstead.operations.history import run_steps
@@ -447,13 +449,10 @@ class Upgrade(Checks):
         if patroni_view.leader(scope) is not None:
             return
         client = self._etcd()
-        key, entries = f"{scope.prefix}config", client.range(scope.prefix)
-        stored = {entry.key.removeprefix(scope.prefix): entry.value for entry in entries}
-        config = json.loads(stored["config"])
-        last = json.loads(stored.get(LAST_LEADER_KEY, "{}")).get("member")
-        first_leaders = {None, *(scope.members[name].name for name in (leader, self.note.leader))}
-        if system and stored.get("initialize") == system and last not in first_leaders:
-            return  # that run's leader was replaced, and may lack commits
+        view, system = view_through(client, scope), system or self.note.converted
+        if describes(view, system) and not view.cluster.paused:  # nobody is promoted in the pause
+            return
+        config = json.loads(view.keys["config"].value)
         config.pop("pause", None)
         config |= {"pause": True} if paused else {}
         config["ignore_slots"] = ignoring(config, way.databases if way and following else ())
@@ -465,12 +464,12 @@ class Upgrade(Checks):
             config = settings.with_parameters(config, settings.parameters(config) | needed)
         if way and leader == way.follower:  # logical replication has carried no slots there
             config = lost_slots.given_up(config, (), lost_slots.BY_ROLLBACK)
-        forget_leader(client, scope.prefix, scope.members[leader].name)
+        values = {"config": json.dumps(config, separators=(",", ":"))}
         if not paused:  # without a lease; Patroni puts its own on the key in its first round
-            client.put(f"{scope.prefix}leader", scope.members[leader].name)
-        if system := system or self.note.converted:
-            client.put(f"{scope.prefix}initialize", system)
-        client.put(key, json.dumps(config, separators=(",", ":")))
+            values["leader"] = scope.members[leader].name
+        if system:
+            values[IDENTITY] = system
+        forget_leader(client, scope.prefix, scope.members[leader].name, values)
 
     def _update(self, machine: str) -> None:
         """Bring the machine's files to the wanted version, and start its services.
