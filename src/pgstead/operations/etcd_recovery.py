@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial, reduce
 from pathlib import Path
 
 from pgstead import agent
 from pgstead.clusters.etcd import quarantine
+from pgstead.clusters.etcd.member import has_raft_log
 from pgstead.clusters.etcd.membership import quorum
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, PatroniScope
@@ -19,7 +19,7 @@ from pgstead.clusters.patroni.stale_keys import (
     read_first_holder,
 )
 from pgstead.engine.resource import Data, Observed, Step, Steps, Unknown
-from pgstead.errors import PlatformError, Refused
+from pgstead.errors import Refused
 from pgstead.machine import path
 from pgstead.membership import administrator
 from pgstead.modules.etcd_server.machine import DATA
@@ -143,12 +143,7 @@ def require_no_quorum(cluster: EtcdCluster, survivor: str) -> None:
 
 
 def _may_have_log(session: Session, machine: str) -> bool:
-    """An etcd that fails to start on an empty disk creates its other files again."""
-    with suppress(PlatformError):
-        script = 'test -d "$1/member/wal" || echo none'
-        argv = as_user("etcd", ["sh", "-c", script, "sh", path(DATA)])
-        return session.platform.reach(machine).run(argv).stdout.strip() != "none"
-    return True
+    return has_raft_log(session.platform, session.machine(machine)) is not False
 
 
 def _committed_index(session: Session, machine: str) -> int:

@@ -98,16 +98,13 @@ class EtcdMachines:
         )
 
     def _has_data(self, machine: Machine, view: View | None) -> bool:
-        """Whether there is a raft log: an etcd that fails to start creates its other files.
+        """Whether there is a raft log.
 
         A volume that the user provided cannot be looked into while its machine is gone: it
         holds data if the member has served before, and none if the member is new.
         """
-        folders = [d.path for d in machine.software.directories if d.data]
-        with suppress(PlatformError):
-            reach = self.platform.reach(machine.name)
-            logs = (path(f"{folder}/member/wal") for folder in folders)
-            return any(reach.run(["test", "-e", log]).code == 0 for log in logs)
+        if (has_log := has_raft_log(self.platform, machine)) is not None:
+            return has_log
         kept = self.platform.keeps_data(machine.name)
         return self._has_served(machine, view) if kept is None else kept
 
@@ -281,3 +278,13 @@ def _recorded(resource: Resource, recorded: Recorded | None) -> Recorded:
     return recorded or Recorded(
         resource.address, resource.kind, resource.values, "deleting", place=resource.place
     )
+
+
+def has_raft_log(platform: Platform, machine: Machine) -> bool | None:
+    """None if that cannot be seen. An etcd that fails to start creates its other files again."""
+    (data,) = (folder for folder in machine.software.directories if folder.data)
+    script = 'test -d "$1/member/wal" && echo some || echo none'
+    with suppress(PlatformError):
+        done = platform.reach(machine.name).run(["sh", "-c", script, "sh", path(data.path)])
+        return {"some": True, "none": False}.get(done.stdout.strip())
+    return None
