@@ -45,17 +45,14 @@ def test_the_agents_send_alerts_and_repair_with_no_process_outside(folder: Path)
 
 
 def a_missing_slot_is_told_everywhere(lab: Lab, cluster: Stack, hook: Hook) -> None:
-    ask = partial(ask_for_missing_slot, cluster.dsn("--admin", "--with-password"), "gone")
-    words = "asks for replication slot gone"
-
-    def is_told() -> bool:
-        ask()
-        return words in str(hook.posted)
-
-    wait(is_told, deadline=300, what="the alert", interval=(5, 5), error=lambda: str(hook.posted))
+    admin, words = cluster.dsn("--admin", "--with-password"), "asks for replication slot gone"
+    ask_for_missing_slot(admin, "gone")
+    wait(lambda: words in str(hook.posted), deadline=300, what="the alert")
     assert words in str(cluster.status(code=1)["problems"])
-    ask()
     assert words in lab.hosts[f"db{cluster.leader()[-1]}"].run("pgstead-host", code=1).stdout
+    with psycopg.connect(admin) as session, pytest.raises(psycopg.errors.UndefinedObject):
+        session.execute("SELECT pg_drop_replication_slot('gone')")
+    wait(lambda: words not in str(cluster.status()), deadline=60, what="the problem to end")
 
 
 def test_a_blocked_database_without_a_free_connection_is_told_everywhere(

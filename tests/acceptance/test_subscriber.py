@@ -16,8 +16,13 @@ import pytest
 
 from pgstead.drills.table import TABLE
 from support.ledger import Ledger, writing
-from support.members import Members, eventually, kill, members, power_off
-from support.other_receivers import assert_namesakes_acknowledge_nothing, namesake
+from support.members import Members, eventually, kill, members, power_off, processes
+from support.other_receivers import (
+    FLOOD_THE_LOG,
+    assert_namesakes_acknowledge_nothing,
+    counted_names,
+    namesake,
+)
 from support.released_backups import released_command
 from support.stack import UNTUNED, Stack, stack_in
 from support.subscriber import SLOT, Subscriber, subscribing
@@ -156,20 +161,37 @@ def a_subscriber_with_a_members_name_goes_on_but_does_not_count(cluster: Publish
     server, own = cluster.subscriber.server, cluster.subscriber.connection
     borrowed = f"{own[:-1]} application_name={standby.upper()}'"
     server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {borrowed}")
-    problem = f"has the name of the member {standby}"
-    eventually(lambda: problem in str(cluster.stack.status()["problems"]), 60)
-    eventually(lambda: servers.setting(leader, "synchronous_standby_names") == f'ANY 1 ("{other}")')
+    eventually(lambda: f"has the name of the member {standby}" in str(cluster.stack.status()), 60)
+    eventually(lambda: counted_names(servers, leader) == {f"{standby}$member", other})
     cluster.subscriber.assert_agrees(cluster.ledger)
     with namesake(servers, leader, other), namesake(servers, leader, leader):
         assert_namesakes_acknowledge_nothing(servers, leader, 2)
     kill(cluster.stack, other)
     cluster.ledger.goes_on(30)
     cluster.restart(other)
-    eventually(lambda: len(cluster.stack.status()["problems"]) == 1, 180)
-    cluster.stack.run("switchover", str(cluster.stack.file), "--yes")
+    cluster.stack.becomes_whole(180)
+    cluster.stack.run("switchover", str(cluster.stack.file), "--to", other, "--yes")
     cluster.stack.up()
     cluster.subscriber.assert_agrees(cluster.ledger)
+    eventually(lambda: counted_names(servers, other) == {f"{standby}$member", f"{leader}$member"})
+    log = cluster.stack.run("logs", str(cluster.stack.file), other, "--lines=5000").stdout
+    assert "disconnected a namesake" not in log, "it has never counted for the new leader"
+    kill(cluster.stack, other)
+    cluster.ledger.goes_on()
+    cluster.restart(other)
     server.sql(f"ALTER SUBSCRIPTION {SLOT} CONNECTION {own}")
+    members_get_their_names_back_when_the_leader_forgets(cluster)
+
+
+def members_get_their_names_back_when_the_leader_forgets(cluster: Publisher) -> None:
+    servers, leader = cluster.servers, cluster.await_copies()
+    cluster.subscriber.assert_agrees(cluster.ledger)
+    for process in processes(cluster.stack, leader).values():
+        with suppress(psutil.NoSuchProcess):
+            if any(word.endswith("patroni.yml") for word in process.cmdline()):
+                process.kill()
+    eventually(lambda: counted_names(servers, leader) == servers.postgres.keys() - {leader}, 60)
+    cluster.ledger.goes_on()
     cluster.stack.becomes_whole(180)
 
 
@@ -315,9 +337,12 @@ def a_table_that_a_failover_strands_is_a_problem(cluster: Publisher) -> None:
     cluster.ledger.goes_on()
     cluster.restart(leader)
     eventually(lambda: slot in str(stack.status()["problems"]), 60)
+    server.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = '30min'", "SELECT pg_reload_conf()")
+    cluster.servers.execute(stack.leader(), FLOOD_THE_LOG)
     (problem,) = (text for text in stack.status(code=1)["problems"] if slot in text)
     assert server.sql(problem.split("`")[1]) == [("stranded",)]
     assert server.sql("TABLE stranded") == [(1,)]
+    server.sql("ALTER SYSTEM RESET wal_retrieve_retry_interval", "SELECT pg_reload_conf()")
     cluster.subscriber.copy_table_again("stranded")
     assert_table_follows(cluster, "stranded")
     stack.becomes_whole(180)

@@ -14,6 +14,8 @@ import pytest
 
 from support.members import Members, eventually
 
+FLOOD_THE_LOG = "DO $$ BEGIN FOR line IN 1..3000 LOOP RAISE LOG 'line %', line; END LOOP; END $$"
+
 
 @contextmanager
 def namesake(servers: Members, leader: str, name: str) -> Iterator[None]:
@@ -68,9 +70,14 @@ def assert_namesakes_acknowledge_nothing(servers: Members, leader: str, count: i
 
 
 def ask_for_missing_slot(dsn: str, slot: str) -> None:
-    """As a subscriber does that has lost it."""
-    with (
-        psycopg.connect(dsn, replication="database", autocommit=True) as session,
-        pytest.raises(psycopg.errors.UndefinedObject),
-    ):
-        session.execute(f'START_REPLICATION SLOT "{slot}" LOGICAL 0/0'.encode())
+    """Once, as a subscriber does that has lost it. Many other lines follow in the log."""
+    with psycopg.connect(dsn, replication="database", autocommit=True) as session:
+        with pytest.raises(psycopg.errors.UndefinedObject):
+            session.execute(f'START_REPLICATION SLOT "{slot}" LOGICAL 0/0'.encode())
+        session.execute(FLOOD_THE_LOG)
+
+
+def counted_names(servers: Members, leader: str) -> set[str]:
+    """Those of the receivers that acknowledge commits."""
+    names = "SELECT ARRAY(SELECT application_name FROM pg_stat_replication WHERE sync_priority > 0)"
+    return set(servers.one(leader, names) or ())

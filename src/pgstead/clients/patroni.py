@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
+from pgstead.agent.postgres.standby_settings import ALIAS
 from pgstead.clients.http import TIMEOUT, Answer, Https, Unreachable
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
@@ -170,7 +171,7 @@ class NodeStatus:
             may_lead and not said.get("watchdog_failed"),
             priority,
             tuple(
-                str(one.get("application_name"))
+                str(one.get("application_name")).removesuffix(ALIAS)
                 for one in said.get("replication") or ()
                 if one.get("sync_state") in ("sync", "quorum") and one.get("state") == "streaming"
             ),

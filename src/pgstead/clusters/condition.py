@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,8 +11,8 @@ from functools import partial
 
 from pgstead import agent
 from pgstead.agent.alerts.finding import CRASH, START, Finding
-from pgstead.agent.alerts.problems import Disk, Memory, disk_warning, missing_slots, shortages
-from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, refused_slots, working_since
+from pgstead.agent.alerts.problems import Disk, Memory, disk_warning, shortages
+from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
 from pgstead.agent.rebuild.conditions import removed_segment
 from pgstead.agent.services.reasons import plain_line
 from pgstead.deadline import Question, is_set
@@ -76,8 +75,7 @@ class Condition:
 
     `kept` are old data folders that a rebuild left beside the one in use. `discarded_wal` are
     folders with WAL that a rewind or a new copy has discarded. `archive` says why a standby has
-    not got the segment from the archive that the leader has removed. Subscribers ask in vain for
-    the `missing_slots`.
+    not got the segment from the archive that the leader has removed.
     """
 
     disks: tuple[Disk, ...] = ()
@@ -86,12 +84,10 @@ class Condition:
     kept: tuple[str, ...] = ()
     discarded_wal: tuple[str, ...] = ()
     archive: str = ""
-    missing_slots: frozenset[str] = frozenset()
 
     def troubles(self, *, healthy: bool) -> Iterator[Finding]:
         """The machine's problems, in words; `healthy` tells whether its server serves."""
         yield from shortages(self.disks, self.memory)
-        yield from missing_slots(self.missing_slots)
         crashes = [line for line in self.log if line.level == "PANIC"]
         ends = [line for line in self.log if line.ends_server]
         if crashes:
@@ -160,8 +156,7 @@ def read(reach: Reach, folder: str, services: Iterable[str], owner: str = "postg
     logged = [line.removeprefix("log ") for line in said if line.startswith("log ")]
     for service in services:
         logged += reach.logs(service, lines=LOG_LINES)
-    now = datetime.now(UTC)
-    log = recent(logged, now)
+    log = recent(logged, datetime.now(UTC))
     return Condition(
         _disks(said),
         _memory(said),
@@ -169,14 +164,7 @@ def read(reach: Reach, folder: str, services: Iterable[str], owner: str = "postg
         tuple(line.removeprefix("kept ") for line in said if line.startswith("kept ")),
         tuple(line.removeprefix("discarded ") for line in said if line.startswith("discarded ")),
         _archives_reason(log, logged),
-        frozenset(refused_slots(logged, now) - _known_slots(said)),
     )
-
-
-def _known_slots(said: Iterable[str]) -> set[str]:
-    """Those that exist, and those whose loss is reported anyway."""
-    lines = (line.removeprefix("slots ") for line in said if line.startswith("slots "))
-    return {name for line in lines for name in re.findall(r'^\w+$|\w+(?=":)', line)}
 
 
 def _archives_reason(log: Sequence[LogLine], logged: Sequence[str]) -> str:

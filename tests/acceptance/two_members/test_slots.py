@@ -13,6 +13,7 @@ from support.members import eventually, members
 from support.other_receivers import (
     ask_for_missing_slot,
     assert_namesakes_acknowledge_nothing,
+    counted_names,
     namesake,
 )
 from support.stack import Stack
@@ -113,6 +114,7 @@ def a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(stack: Stack) -> 
 def a_slot_that_is_asked_for_in_vain_is_one_problem(stack: Stack) -> None:
     for slot in ("cdc", "forgotten"):
         ask_for_missing_slot(stack.dsn("--admin", "--database", "app"), slot)
+    eventually(lambda: "slot forgotten" in str(stack.status()["problems"]), 60)
     problems = stack.status(code=1)["problems"]
     assert sum("slot cdc" in problem for problem in problems) == 1
     assert "asks for replication slot forgotten, which does not exist" in str(problems)
@@ -124,6 +126,8 @@ def a_receiver_with_the_only_standbys_name_stops_no_commit(stack: Stack) -> None
     with namesake(servers, leader, standby):
         eventually(lambda: f"has the name of the member {standby}" in str(stack.status()), 60)
         ask(stack, "create table beside_a_namesake ()")
+        eventually(lambda: counted_names(servers, leader) == {f"{standby}$member"})
+        assert f'"{standby}"' not in str(servers.setting(leader, "synchronous_standby_names"))
         assert_namesakes_acknowledge_nothing(servers, leader, 1)
 
 

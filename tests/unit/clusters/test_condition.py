@@ -1,6 +1,5 @@
 """Disk space, memory and PostgreSQL's last words: what is read, and when it is a problem."""
 
-import json
 import os
 import threading
 from collections.abc import Iterator, Sequence
@@ -14,7 +13,6 @@ import pytest
 from pgstead import redaction
 from pgstead.agent.alerts.problems import disk_of
 from pgstead.agent.common.wait import in_time
-from pgstead.agent.patroni.lost_slots import BY_FAILOVER, LOST
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, LogLine, Memory
 from pgstead.machine import path, replace_tokens
@@ -75,34 +73,6 @@ def test_a_disk_is_as_full_as_df_says() -> None:
 
 def test_a_folder_that_is_being_copied_anew_still_has_a_disk(tmp_path: Path) -> None:
     assert read(Here(tmp_path)).disks
-
-
-@pytest.mark.parametrize(
-    ("slot", "statement", "age", "is_reported"),
-    [
-        ("pg_16400_sync_16390_7", 'START_REPLICATION SLOT "{}" LOGICAL 0/0', 5, True),
-        ("debezium", "START_REPLICATION SLOT {} LOGICAL 0/0", 5, True),
-        ("debezium", "START_REPLICATION SLOT {} LOGICAL 0/0", 90, False),
-        ("pg_16400_sync_16390_7", "DROP_REPLICATION_SLOT {} WAIT", 5, False),
-        ("postgres_2", 'START_REPLICATION SLOT "{}" 0/3000000 TIMELINE 2', 5, False),
-        ("typo", "SELECT pg_drop_replication_slot('{}') -- START_REPLICATION SLOT", 5, False),
-        ("made_since", 'START_REPLICATION SLOT "{}" LOGICAL 0/0', 5, False),
-        ("noted", 'START_REPLICATION SLOT "{}" LOGICAL 0/0', 5, False),
-    ],
-)
-def test_a_slot_that_a_subscriber_misses_is_found_in_the_log(
-    tmp_path: Path, slot: str, statement: str, age: int, *, is_reported: bool
-) -> None:
-    (tmp_path / "data/pg_replslot/made_since").mkdir(parents=True)
-    (tmp_path / "data/patroni.dynamic.json").write_text(json.dumps({LOST: {"noted": BY_FAILOVER}}))
-    prefix = f"{datetime.now(UTC) - timedelta(seconds=age):%F %T}.123 UTC [8] feed@shop"
-    lines = (
-        f'{prefix} ERROR:  replication slot "{slot}" does not exist',
-        f"{prefix} STATEMENT:  {statement.format(slot)}",
-    )
-    troubles = read(Here(tmp_path, lines)).troubles(healthy=True)
-    keys = [trouble.key for trouble in troubles if trouble.check == "slot"]
-    assert keys == [f"slot {slot}"] * is_reported
 
 
 def test_lines_come_from_the_service_and_from_postgresqls_own_files(tmp_path: Path) -> None:

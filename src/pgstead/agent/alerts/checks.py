@@ -29,9 +29,10 @@ from pgstead.agent.alerts.limits import (
     READER_RETRY,
     STANDBY_LAG,
 )
-from pgstead.agent.alerts.problems import how_to_drop, is_subscribers, slot_findings
+from pgstead.agent.alerts.problems import copied_table, how_to_drop, is_subscribers, slot_findings
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.common.units import counted, format_size, rough_span, some
+from pgstead.agent.postgres.standby_settings import ALIAS
 
 Row = Mapping[str, Any]
 
@@ -208,12 +209,13 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
         )
     for name in server.facts.get("namesakes", ()):
         yield Finding(
-            f"another receiver of WAL has the name of the member {name}, so commits avoid that"
-            " member, or the receiver is disconnected again and again",
+            f"another receiver of WAL has the name of the member {name}, which therefore streams"
+            f" as {name}{ALIAS}",
             "commits",
             "give it another application_name, which by default is a subscription's name; this"
-            " ends a minute later",
+            " ends an hour later",
             key=f"namesake {name}",
+            severity=WARNING,
         )
 
 
@@ -575,6 +577,18 @@ def _check_subscribers(server: CheckedServer) -> Iterator[Finding]:
             )
 
 
+def _check_missing_slots(server: CheckedServer) -> Iterator[Finding]:
+    for name in sorted(server.facts.get("missing_slots", ())):
+        text = f"a subscriber asks for replication slot {name}, which does not exist, so"
+        if table := copied_table(name):
+            text += " one of its tables gets no changes"
+            hint = f"there, `SELECT {table}::regclass` names the table; copy it again"
+        else:
+            text += " it gets no changes"
+            hint = "copy its data again with a new slot, or stop it; this ends within an hour"
+        yield Finding(text, "slot", f"{hint} (docs/logical-replication.md)", key=f"slot {name}")
+
+
 def _check_slot_copies(server: CheckedServer) -> Iterator[Finding]:
     """A standby that is new or was rebuilt lacks the WAL of a slot that nobody has read since."""
     for slot in server.facts["slots"]:
@@ -652,6 +666,7 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_databases,
     _check_subscriptions,
     _check_subscribers,
+    _check_missing_slots,
     _check_import,
 )
 _OF_A_STANDBY: Sequence[Check] = (_check_replay, _check_slot_copies)

@@ -6,10 +6,8 @@ only one.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Collection, Mapping
-from contextlib import closing, suppress
-from pathlib import Path
+from collections.abc import Mapping
+from contextlib import closing
 from typing import Any
 
 from pgstead.agent.alerts.checks import (
@@ -19,13 +17,11 @@ from pgstead.agent.alerts.checks import (
     server_findings,
 )
 from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.journal_checks import journal_findings
 from pgstead.agent.alerts.machine_checks import CHECKED, by_subject, least_free
 from pgstead.agent.alerts.problems import ANY_FILE
 from pgstead.agent.alerts.queries import ServerReader, member_opener
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
-from pgstead.agent.patroni.lost_slots import noted
 from pgstead.agent.pooler.console import former_processes
 
 _CHECKS_PAUSE = 60.0
@@ -40,12 +36,12 @@ def run_checks(agent: Agent, settings: Mapping[str, Any]) -> None:
 
 
 class AgentChecks:
-    """`settings` name the `machine`, the `poolers` with their logins, and the server's `unit`."""
+    """`settings` name the `machine`, and the `poolers` with their logins."""
 
     def __init__(self, agent: Agent, settings: Mapping[str, Any]) -> None:
         self.member, self.me, self.poolers = agent.member, settings["machine"], settings["poolers"]
         self.reader, self.failed = ServerReader(), False
-        self.log, self.unit = agent.log, settings.get("unit")
+        self.log = agent.log
         self.unseen: set[str] = set()
 
     def look(self) -> None:
@@ -60,8 +56,7 @@ class AgentChecks:
             self.failed = True
             return
         self.failed = False
-        server = CheckedServer(self.me, facts, ANY_FILE, least_free(self.member))
-        found = [*server_findings(server), *journal_findings(server, self.unit, self._lost_slots())]
+        found = server_findings(CheckedServer(self.me, facts, ANY_FILE, least_free(self.member)))
         for pooler in () if facts["standby"] else self.poolers:
             try:
                 found += self._of_pooler(pooler)
@@ -71,11 +66,6 @@ class AgentChecks:
                     self.log(f"cannot see the queue at the pooler of {pooler['machine']}: {error}")
                 self.unseen.add(pooler["machine"])
         CHECKED[self.me] = by_subject(found)
-
-    def _lost_slots(self) -> Collection[str]:
-        with suppress(OSError, ValueError):
-            return noted(json.loads(Path(self.member.data, "patroni.dynamic.json").read_bytes()))
-        return ()
 
     def _of_pooler(self, pooler: Mapping[str, Any]) -> list[Finding]:
         login = {**pooler["login"], "dbname": "pgbouncer", "options": ""}

@@ -80,6 +80,9 @@ connected within the second. PostgreSQL's own subscriptions try every 5 s."""
 READER_GONE = 300
 """How long a slot may go unread. Before version 17, PostgreSQL does not tell of failed attempts."""
 
+MISSING_SLOT = 3600
+"""How long a subscriber's request for a slot that does not exist is remembered."""
+
 # -- backups
 
 MANY_WAITING = 8

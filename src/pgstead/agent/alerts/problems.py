@@ -251,21 +251,6 @@ def lost_slot(cluster: str, name: str, reason: str) -> Finding:
     return Finding(lost_words(name, reason), "slot", key=f"slot {name}", cluster=cluster)
 
 
-def missing_slots(names: Iterable[str]) -> Iterator[Finding]:
-    """Of slots that subscribers ask for in vain, and that are not noted as lost."""
-    for name in sorted(names):
-        text = f"a subscriber asks for replication slot {name}, which does not exist, so"
-        if table := copied_table(name):
-            text += " one of its tables gets no changes"
-            hint = f"there, `SELECT {table}::regclass` names the table; copy it again"
-        else:
-            text += " it gets no changes"
-            hint = "copy its data again with a new slot, or stop it"
-        if not name.startswith("pgstead_"):
-            hint += " (docs/logical-replication.md)"
-            yield Finding(text, "slot", hint, key=f"slot {name}")
-
-
 def invalid_words(name: str) -> str:
     """What `status` says of a slot whose WAL is gone."""
     return (

@@ -14,12 +14,13 @@ from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.alerts.limits import MISSING_SLOT
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
 from pgstead.agent.postgres.row_security import BYPASSES
-from pgstead.agent.postgres.slot_readers import READERS_QUERY
+from pgstead.agent.postgres.slot_readers import MISSING_SLOTS, READERS_QUERY
 from pgstead.agent.postgres.standby_settings import NAMESAKES
 from pgstead.agent.postgres.subscriptions import MARKS_QUERY, OUTAGE_MARK
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
@@ -101,6 +102,9 @@ SELECT pg_is_in_recovery() AS standby,
       extract(epoch FROM now() - checksum_last_failure) AS seconds
     FROM pg_stat_database WHERE checksum_failures > 0) one) AS checksums,
   ARRAY(SELECT one FROM ({SLOTS_QUERY}) one) AS slots,
+  ARRAY(SELECT key FROM json_each_text(pg_read_file('{MISSING_SLOTS}', 0, 65536, true)::json)
+    WHERE value::float8 > extract(epoch FROM now()) - {MISSING_SLOT}
+    EXCEPT SELECT slot_name FROM pg_replication_slots) AS missing_slots,
   current_setting('synchronous_standby_names') LIKE '%*%' AND {_IS_MEMBER} AS anyone_acknowledges,
   string_to_array(coalesce(current_setting('{NAMESAKES}', true), ''), ',') AS namesakes,
   ARRAY(SELECT name || ' = ' || setting FROM pg_file_settings

@@ -22,6 +22,7 @@ from pgstead.agent.backups.due import Turn, next_turn
 from pgstead.agent.backups.listing import read_note, write_note
 from pgstead.agent.backups.records import CHECK_RECORDS
 from pgstead.agent.backups.server import Server
+from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 
 Peers = Mapping[str, Mapping[str, Any]]
 """What the other members share, by their names."""
@@ -34,8 +35,8 @@ HUNG_CHECK = 3600.0
 
 _LOOKS_TO_ANSWER = 10
 
-_STANDBYS = """
-SELECT application_name AS name FROM pg_stat_replication
+_STANDBYS = f"""
+SELECT {MEMBER_NAME} AS name FROM pg_stat_replication
 WHERE state = 'streaming' AND pg_current_wal_lsn() - replay_lsn < 1 << 28
 ORDER BY sync_state <> 'async', name"""
 

@@ -35,12 +35,12 @@ from pgstead.agent.failover.wal_reports import (
     relayed_text,
     wal_session,
 )
-from pgstead.agent.postgres.standby_settings import IS_STANDBY
+from pgstead.agent.postgres.standby_settings import ALIAS, IS_STANDBY, MEMBER_NAME
 
 _ROUND_SECONDS = 2.0
 
 _LEADER_QUERY = f"""
-SELECT pg_walfile_name(at), at, current_setting('synchronous_standby_names'), application_name,
+SELECT pg_walfile_name(at), at, current_setting('synchronous_standby_names'), {MEMBER_NAME},
   flush_lsn
 FROM pg_current_wal_flush_lsn() AS at LEFT JOIN pg_stat_replication ON flush_lsn IS NOT NULL
   AND {IS_STANDBY}"""  # noqa: S608 - made of constants
@@ -144,7 +144,7 @@ class _Succession:
         with closing(SqlSession(self._member, crowded=True)) as session:
             rows = session.rows(_LEADER_QUERY)
         segment, position, setting = rows[0][:3]
-        quorum = re.fullmatch(r"ANY (\d+) \((.+)\)", setting)
+        quorum = re.fullmatch(r"ANY (\d+) \((.+)\)", setting.replace(ALIAS, ""))
         return LeaderState(
             WalEnd(timeline_of(segment), parse_lsn(position)),
             waits_for=int(quorum[1]) if quorum else 0,

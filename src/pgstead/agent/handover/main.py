@@ -48,6 +48,7 @@ from pgstead.agent.failover.wal_reports import read_wal_reports
 from pgstead.agent.handover.balancers import Balancers
 from pgstead.agent.handover.hooks import STOP_HOOK, Hook
 from pgstead.agent.handover.successor import guard_ahead
+from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 from pgstead.agent.postgres.transactions import transactions_older_than
 
 _CHECKPOINT_SECONDS = 900.0
@@ -68,7 +69,7 @@ _NOMINATION_SECONDS = 2.0
 _API_SECONDS = 20.0
 _CLOSELY = 0.004
 
-_SENDERS = "SELECT pid, application_name FROM pg_stat_replication"
+_SENDERS = f"SELECT pid, {MEMBER_NAME} FROM pg_stat_replication"  # noqa: S608 - made of constants
 _REPLAYED = "SELECT pg_last_wal_replay_lsn()"
 
 

@@ -17,7 +17,6 @@ from typing import Any
 
 from pgstead.agent.alerts.checks import CheckedServer, server_findings, sorts_differently
 from pgstead.agent.alerts.finding import BACKUPS, DISK, DOWN, NOTICE, UNCHECKED, Finding
-from pgstead.agent.alerts.journal_checks import journal_findings
 from pgstead.agent.alerts.limits import A_DAY, ETCD_SHARE, LATE_WAL
 from pgstead.agent.alerts.problems import (
     ANY_FILE,
@@ -56,6 +55,7 @@ from pgstead.agent.on_call.virtual_ip import holders_of
 from pgstead.agent.postgres.collations import COLLATIONS_TAG, DIFFERENT
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
+from pgstead.agent.postgres.standby_settings import ALIAS
 from pgstead.agent.services.states import RUNNING, ServiceState, unit_states
 
 SQL_SECONDS = 8
@@ -110,6 +110,7 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
     ]
     leader = told[leaders[0]] if len(leaders) == 1 else {}
     streams = {one["application_name"]: one for one in leader.get("replication", ())}
+    streams |= {name: streams.pop(name + ALIAS) for name in told if name + ALIAS in streams}
     confirming = {name for name, one in streams.items() if one["sync_state"] in ("sync", "quorum")}
     follows, found = leader.get("role") == "standby_leader", Section()
     if not leaders:
@@ -207,9 +208,7 @@ def _checks(card: Card) -> Section:
     except OSError as error:
         return Section([(f"not checked: {error}",)])
     free = min((shutil.disk_usage(one).free for one in card.folders), default=None)
-    server = CheckedServer(card.own.name, facts, ANY_FILE, free)
-    unit = card.units.get("patroni") or card.units.get("postgres")
-    found = [*server_findings(server), *journal_findings(server, unit)]
+    found = server_findings(CheckedServer(card.own.name, facts, ANY_FILE, free))
     notes: list[Sequence[str]] = [("note:", one) for one in found if one.severity is NOTICE]
     return Section(notes, [finding for finding in found if finding.severity is not NOTICE])
 

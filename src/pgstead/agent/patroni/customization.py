@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
 from pgstead.agent.patroni.first_segments import mend_first_segments
-from pgstead.agent.patroni.namesakes import keep_namesakes_out
+from pgstead.agent.patroni.namesakes import keep_namesakes_out, share_aliases
 from pgstead.agent.patroni.own_timeline import share_timeline_queries
 from pgstead.agent.patroni.slot_copies import copy_slots_in_turn
 from pgstead.agent.patroni.sockets import change_sockets
@@ -26,6 +26,7 @@ if __name__ == "__main__":
     for change in (
         name_only_members,
         keep_namesakes_out,
+        share_aliases,
         compare_forgotten_primary,
         require_current_keys,
         mend_first_segments,

@@ -17,14 +17,15 @@ from typing import Any
 
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.patroni.wrapping import has_slot, patroni_module, wrapping
+from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 
 _PATIENCE_SECONDS = 60
 """After that, the copy matters more than the commits that it delays."""
 
-_TAKE_TURN = """SELECT pg_catalog.pg_try_advisory_lock(1885827956),
-ARRAY(SELECT application_name FROM pg_catalog.pg_stat_replication),
+_TAKE_TURN = f"""SELECT pg_catalog.pg_try_advisory_lock(1885827956),
+ARRAY(SELECT {MEMBER_NAME} FROM pg_catalog.pg_stat_replication),
 ARRAY(SELECT ARRAY[slot_name::text, pg_catalog.pg_walfile_name(restart_lsn)]
-FROM pg_catalog.pg_replication_slots)"""
+FROM pg_catalog.pg_replication_slots)"""  # noqa: S608 - made of constants
 
 _SNAPSHOTS = """SELECT file, pg_read_binary_file(file) FROM pg_replication_slots, concat(
 'pg_logical/snapshots/', regexp_replace(restart_lsn::text, '/0*(.)', '-\\1'), '.snap') file

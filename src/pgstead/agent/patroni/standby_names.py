@@ -3,8 +3,8 @@
 While Patroni 4.1 has no synchronous standby, it sets `synchronous_standby_names` to `*`, so that
 a subscriber, another site or pg_basebackup acknowledges commits. After a bootstrap and after some
 starts and promotions, it sets nothing. Then postgresql.conf names all members instead. Patroni
-knows that list by the server's own name in it, and is told that it is `*`. The names of
-`namesakes.py` are left out, and `_NOBODY` then stands for the server's own.
+knows that list by the server's own name in it, and is told that it is `*`. Nor does it learn of
+the aliases of `namesakes.py`.
 
 From PostgreSQL 17 on, `synchronized_standby_slots` names the same standbys. So what a subscriber
 has read is as safe as an acknowledged commit, and a standby holds it up only until Patroni has
@@ -16,21 +16,21 @@ A value that ALTER SYSTEM has given to one of these settings would take preceden
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from pgstead.agent.patroni.namesakes import BORROWED
+from pgstead.agent.patroni.namesakes import BORROWED, streaming_name
 from pgstead.agent.patroni.wrapping import has_slot, patroni_module, read_roster, wrapping
 from pgstead.agent.postgres.standby_settings import (
+    ALIAS,
     COMMITS,
     HOLDS_SINCE,
     NAMESAKES,
     SUBSCRIBERS,
     any_of,
 )
-
-_NOBODY = "pgstead_no_member"
 
 
 class _Settings:
@@ -44,15 +44,18 @@ class _Settings:
     def of(self, server: Any) -> dict[str, Any]:
         cluster, given = patroni_module("global_config"), server.config.get("parameters")
         parameters = server.config._server_parameters  # noqa: SLF001
-        names = _names_in(parameters.get(COMMITS))
+        commits = (parameters.get(COMMITS) or "").replace(ALIAS, "")
+        names = _names_in(commits)
         is_strict = cluster.is_synchronous_mode and cluster.is_synchronous_mode_strict
         # A Patroni that finds its server running loses what a role's setting hides from it.
         settings = {name: given[name] for name in ("wal_sender_timeout",) if name in given}
-        if names & {"*", _NOBODY, server.name} or (is_strict and not names):
+        if names & {"*", server.name} or (is_strict and not names):
             names = {*read_roster()["addresses"]} - {server.name}
-            own = _NOBODY if server.name in BORROWED else server.name
-            settings[COMMITS] = any_of({own, *names - (BORROWED.keys() - self.streaming)})
+            commits = any_of({server.name, *names})
             names = names.intersection(self.streaming) or names
+        commits = re.sub(r'[^ ,()"]+', lambda word: streaming_name(word[0]), commits)
+        if commits and commits != parameters.get(COMMITS):
+            settings[COMMITS] = commits
         holds = server.major_version >= HOLDS_SINCE and SUBSCRIBERS not in given
         if holds and str(parameters.get("wal_level")).lower() == "logical":
             settings[SUBSCRIBERS] = ",".join(self._slots(server, names))
@@ -99,8 +102,8 @@ def name_only_members() -> None:
 
     @wrapping(postgresql.Postgresql)
     def synchronous_standby_names(read: Any, server: Any) -> str:
-        setting: str = read(server)
-        return "*" if _names_in(setting) & {_NOBODY, server.name} else setting
+        setting: str = read(server).replace(ALIAS, "")
+        return "*" if server.name in _names_in(setting) else setting
 
     @wrapping(postgresql.ConfigHandler)
     def write_postgresql_conf(write: Any, config: Any, configuration: Any = None) -> None:

@@ -1,4 +1,4 @@
-# condition FOLDER LINES: prints disk space, memory, kept data and WAL, slots, and errors in the log.
+# condition FOLDER LINES: prints disk space, memory, kept data and WAL, and fatal errors in the log.
 #
 # The WAL and tablespaces may have disks of their own. A folder that is being copied again does not
 # exist for a while: its parent is on the same disk. PostgreSQL's own log files are there only if
@@ -17,12 +17,8 @@ done
 for one in "$folder".discarded-wal/*/about.json; do
   [ ! -f "$one" ] || printf 'discarded %s\n' "${one%/*}"
 done
-for one in "$folder"/pg_replslot/*/; do
-  [ ! -d "$one" ] || printf 'slots %s\n' "$(basename -- "$one")"
-done
-sed -n 's/.*"pgstead_lost_slots": {\([^}]*\)}.*/slots \1\n/p' "$folder/patroni.dynamic.json" 2>/dev/null
 [ -r "$folder/current_logfiles" ] || exit 0
 log=$(sed -n 's/^stderr //p' "$folder/current_logfiles" 2>/dev/null)
 case $log in '') exit 0;; /*) ;; *) log=$folder/$log;; esac
-tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):|ERROR: +replication slot|STATEMENT: +START_REPLICATION|LOG: +(database system is ready|started streaming)|^the archive does not give' | sed 's/^/log /'
+tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):|LOG: +(database system is ready|started streaming)|^the archive does not give' | sed 's/^/log /'
 exit 0

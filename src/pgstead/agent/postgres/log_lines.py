@@ -1,9 +1,8 @@
-"""The lines of PostgreSQL's log that tell of a problem."""
+"""The FATAL and PANIC lines of PostgreSQL's log."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from datetime import datetime, timezone
 
 SESSION_ENDS = (
@@ -32,11 +31,6 @@ _WORKS = re.compile("^(database system is ready|started streaming WAL|restarted 
 _NOT_STARTED = re.compile("system ID (is invalid|mismatch)")
 """What Patroni logs where it does not even try to start PostgreSQL with the data it has."""
 
-_NO_SLOT = re.compile(r'replication slot "(\w+)" does not exist')
-_READS_SLOT = re.compile(r"START_REPLICATION SLOT \S+ LOGICAL ", re.IGNORECASE)
-_RETRY_SECONDS = 60
-"""A subscriber that has failed tries again within this time."""
-
 
 def fatal_line(line: str) -> tuple[datetime, str, str] | None:
     """Its time, level and text. It begins with a time; in a journal, the journal's comes first."""
@@ -52,22 +46,6 @@ def working_since(line: str) -> datetime | None:
     match = _LOG_LINE.match(line)
     works = match and match["level"] == "LOG" and _WORKS.search(match["text"])
     return _logged_at(match) if match and works else None
-
-
-def refused_slots(lines: Sequence[str], now: datetime) -> set[str]:
-    """The logical slots that subscribers have just tried to read, and that did not exist.
-
-    Only the log shows that: such a session ends at once, and no statistic counts it.
-    """
-    found = set()
-    for line, following in zip(lines, lines[1:]):
-        error = _NO_SLOT.search(line) and _LOG_LINE.match(line)
-        statement = error and error["level"] == "ERROR" and _LOG_LINE.match(following)
-        if error and statement and _READS_SLOT.match(statement["text"]):
-            slot = _NO_SLOT.fullmatch(error["text"])
-            if slot and (now - _logged_at(error)).total_seconds() < _RETRY_SECONDS:
-                found.add(slot[1])
-    return found
 
 
 def _logged_at(match: re.Match[str]) -> datetime:

@@ -9,6 +9,9 @@ failover, the mark moves on only once the subscriber has asked for a position be
 
 from pgstead.agent.postgres.subscriptions import FAILOVERS, setting_marks
 
+MISSING_SLOTS = "pgstead.missing-slots"
+"""In the data, as JSON: when subscribers last asked for slots that do not exist, by their names."""
+
 READ_MARK = "pgstead_read_"
 _MARK = f"^{READ_MARK}([0-9]+)_(.+)$"
 

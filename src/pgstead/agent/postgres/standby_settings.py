@@ -9,6 +9,14 @@ COMMITS, SUBSCRIBERS = "synchronous_standby_names", "synchronized_standby_slots"
 NAMESAKES = "pgstead.namesakes"
 """Lists the members whose names other receivers of WAL use; see `patroni/namesakes.py`."""
 
+ALIAS = "$member"
+"""Ends the `application_name` of such a member."""
+
+MEMBER_NAME = f"""CASE WHEN application_name = ANY(string_to_array(
+current_setting('{NAMESAKES}', true), ',')) THEN ''
+ELSE replace(application_name, '{ALIAS}', '') END"""
+"""For pg_stat_replication: a member's own name, and none for its namesake."""
+
 IS_STANDBY = "pid IN (SELECT active_pid FROM pg_catalog.pg_replication_slots WHERE datoid IS NULL)"
 """For pg_stat_replication, in which a subscriber or a copy may have a member's name."""
 

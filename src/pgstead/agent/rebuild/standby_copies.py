@@ -10,13 +10,13 @@ from pgstead.agent.common.wait import wait_for_zero
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.proof import Roster
-from pgstead.agent.postgres.standby_settings import IS_STANDBY
+from pgstead.agent.postgres.standby_settings import IS_STANDBY, MEMBER_NAME
 
 STALLED_SECONDS = 60.0
 """A wait for a standby ends once that has flushed nothing for so long."""
 
 FLUSHED_QUERY = f"""
-SELECT (own - '0/0')::int8, application_name, coalesce(flush_lsn - '0/0', 0)::int8
+SELECT (own - '0/0')::int8, {MEMBER_NAME}, coalesce(flush_lsn - '0/0', 0)::int8
 FROM pg_catalog.pg_current_wal_flush_lsn() AS own
   LEFT JOIN pg_catalog.pg_stat_replication ON state IN ('catchup', 'streaming')
     AND pg_catalog.current_setting('synchronous_standby_names') <> ''

@@ -6,6 +6,7 @@ import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
+from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 from pgstead.clients.postgres.statements import Statements
 
@@ -44,7 +45,7 @@ class ReplicationStatements(Statements):
     def streaming(self) -> tuple[str, ...]:
         """The application names of the standbys that stream from here."""
         rows = self.rows(
-            "select application_name from pg_catalog.pg_stat_replication"
+            f"select {MEMBER_NAME} from pg_catalog.pg_stat_replication"  # noqa: S608
             " where state = 'streaming' order by 1"
         )
         return tuple(row[0] for row in rows)

@@ -20,6 +20,7 @@ from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.agent.failover.cluster import FOLLOWS
 from pgstead.agent.failover.probes import TRIAL_COMMIT
 from pgstead.agent.postgres.collations import collations_rank
+from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 from pgstead.clients.patroni import GOES_ON, HANDING_OVER
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters import work
@@ -65,9 +66,9 @@ _ATTEMPTS = 5
 """Their pauses add up to 30 s, which is half the time that the successor's guard stays ready."""
 
 _UNARCHIVED = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"
-_LAGS = """SELECT application_name, (pg_current_wal_flush_lsn() - replay_lsn)::int8,
+_LAGS = f"""SELECT {MEMBER_NAME}, (pg_current_wal_flush_lsn() - replay_lsn)::int8,
   pg_current_wal_flush_lsn() - replay_lsn < 1048576 OR replay_lag < '0.5 s'
-FROM pg_stat_replication WHERE replay_lsn IS NOT NULL"""
+FROM pg_stat_replication WHERE replay_lsn IS NOT NULL"""  # noqa: S608 - made of constants
 """Each standby's bytes to replay, and whether that takes only a moment."""
 
 

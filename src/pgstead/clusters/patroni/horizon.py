@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
+from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import slots
@@ -25,8 +26,8 @@ _FEEDBACK_SECONDS = 60.0
 
 _HORIZONS = """SELECT catalog_xmin::text::int8 FROM pg_replication_slots
 WHERE starts_with(slot_name, 'pgstead_way_back') AND wal_status <> 'lost'"""
-_REPORTING = """SELECT application_name FROM pg_stat_replication
-JOIN pg_replication_slots ON active_pid = pid WHERE catalog_xmin IS NOT NULL AND NOT temporary"""
+_REPORTING = f"""SELECT {MEMBER_NAME} FROM pg_stat_replication
+JOIN pg_replication_slots ON active_pid = pid WHERE catalog_xmin IS NOT NULL AND NOT temporary"""  # noqa: S608
 
 
 @contextmanager

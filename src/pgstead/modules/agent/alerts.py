@@ -9,9 +9,8 @@ from pgstead.agent.alerts.delivery import Recipient
 from pgstead.agent.backups.repository_names import SECOND
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.patroni.lost_slots import LOST
-from pgstead.machine import Machine, path, unit_of, unit_prefix
+from pgstead.machine import Machine, path
 from pgstead.membership import (
-    AGENT,
     POOLER,
     EtcdMember,
     LoadBalancer,
@@ -34,11 +33,7 @@ def checks_task(site: Site) -> Task | None:
     """It finds problems inside the server for the task `alerts`, if that has a recipient."""
     if alerts_task(site) is None or not recipient_of(site.stack).listens:
         return None
-    settings = checks_settings(site.machine, site.machines)
-    units = {} if site.context.in_user_data else _units_of(site, site.machine)
-    if unit := units.get("patroni") or units.get("postgres"):
-        settings["unit"] = unit
-    return Task(CHECKS_TASK, "alerts/checks_task.py", settings, reads_journal=bool(unit))
+    return Task(CHECKS_TASK, "alerts/checks_task.py", checks_settings(site.machine, site.machines))
 
 
 def services_task(site: Site) -> Task | None:
@@ -47,16 +42,9 @@ def services_task(site: Site) -> Task | None:
         return None
     watched = watched_by(site.machine, site.machines)
     beside = (machine for machine in watched if machine.address == site.machine.address)
-    units = {machine.name: _units_of(site, machine) for machine in beside}
+    units = {machine.name: site.units_of(machine) for machine in beside}
     settings = {"machine": site.machine.name, "units": units}
     return Task("services", "alerts/services_task.py", settings, reads_journal=True)
-
-
-def _units_of(site: Site, machine: Machine) -> dict[str, str]:
-    """The units of its services, by their names."""
-    prefix = unit_prefix(site.stack.name, machine.name) * site.context.facts.shares_host
-    names = (service.name for service in machine.software.services if not service.guest_only)
-    return {name: unit_of(prefix + name) for name in names if name != AGENT}
 
 
 def checks_settings(machine: Machine, machines: Sequence[Machine]) -> dict[str, object]:

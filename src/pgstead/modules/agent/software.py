@@ -62,6 +62,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.lost_clients_task,
     upkeep.idle_clients_task,
     upkeep.lost_slots_task,
+    upkeep.missing_slots_task,
     upkeep.orphans_task,
     upkeep.shutdown_task,
     upkeep.subscribers_task,

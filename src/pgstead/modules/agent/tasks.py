@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from pgstead.machine import Machine, Software
+from pgstead.machine import Machine, Software, unit_of, unit_prefix
+from pgstead.membership import AGENT
 from pgstead.modules.base import Context
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_server.variables import PostgresServer
@@ -21,6 +22,12 @@ class Site:
     variables: PatroniServer | PostgresServer
     machine: Machine
     machines: Sequence[Machine]
+
+    def units_of(self, machine: Machine) -> dict[str, str]:
+        """The units of its services, by their names."""
+        prefix = unit_prefix(self.stack.name, machine.name) * self.context.facts.shares_host
+        names = (service.name for service in machine.software.services if not service.guest_only)
+        return {name: unit_of(prefix + name) for name in names if name != AGENT}
 
 
 @dataclass(frozen=True, slots=True)

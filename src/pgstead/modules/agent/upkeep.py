@@ -65,6 +65,16 @@ def subscribers_task(site: Site) -> Task | None:
     return Task("subscribers", "postgres/slot_readers_task.py")
 
 
+def missing_slots_task(site: Site) -> Task | None:
+    if site.context.unreachable or not (subscribers_task(site) or shutdown_task(site)):
+        return None
+    service = "patroni" if isinstance(site.variables, PatroniServer) else "postgres"
+    log = {"unit": site.units_of(site.machine)[service]}
+    if site.context.facts.shares_kernel:
+        log = {"file": path(f"/log/{service}.log")}  # `MachinePlaces.log` of the platform
+    return Task("missing-slots", "postgres/missing_slots.py", log, reads_journal="unit" in log)
+
+
 def shutdown_task(site: Site) -> Task | None:
     """In a cluster, Patroni does this work."""
     variables = site.variables
