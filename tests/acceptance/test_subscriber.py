@@ -16,7 +16,7 @@ import pytest
 
 from pgstead.drills.table import TABLE
 from support.ledger import Ledger, writing
-from support.members import Members, eventually, kill, members, power_off, processes
+from support.members import Members, eventually, kill, mains, members, power_off
 from support.other_receivers import (
     FLOOD_THE_LOG,
     assert_namesakes_acknowledge_nothing,
@@ -186,10 +186,8 @@ def a_subscriber_with_a_members_name_goes_on_but_does_not_count(cluster: Publish
 def members_get_their_names_back_when_the_leader_forgets(cluster: Publisher) -> None:
     servers, leader = cluster.servers, cluster.await_copies()
     cluster.subscriber.assert_agrees(cluster.ledger)
-    for process in processes(cluster.stack, leader).values():
-        with suppress(psutil.NoSuchProcess):
-            if any(word.endswith("patroni.yml") for word in process.cmdline()):
-                process.kill()
+    (patroni,) = mains(cluster.stack, leader, "patroni")
+    psutil.Process(patroni).kill()
     eventually(lambda: counted_names(servers, leader) == servers.postgres.keys() - {leader}, 60)
     cluster.ledger.goes_on()
     cluster.stack.becomes_whole(180)
