@@ -111,6 +111,14 @@ def test_members_that_restart_without_their_data_count_as_lost(own_folder: Path)
         assert stack.json("etcd", "recover", str(stack.file), "--yes")["survivor"] == "etcd-1"
         stack.up()
         stack.becomes_whole(180)
+        for name in ("etcd-1", "etcd-3"):  # a founder, and a member that has joined
+            power_off(stack, name)
+            rmtree(stack.machine(name) / "var/lib/etcd/member")
+            with suppress(PgsteadError):
+                power_on(stack, name)
+            stack.up()
+            stack.becomes_whole(180)
+        assert stack.plan() == {}
         etcd = members(stack).etcd
         assert (len(etcd.members()), [key.value for key in etcd.range("/kept")]) == (3, ["yes"])
 

@@ -58,8 +58,11 @@ class MachineProvider:
         self.patroni = patroni_member.PatroniMachines(platform, self.groups, recorded, previous)
 
     def observe(self, targets: Mapping[str, Resource | Recorded]) -> Mapping[str, Observed]:
-        """What the platform sees."""
-        return self.platform.observe(targets, self.digest)
+        """What the platform sees. An etcd member without its data has to join again."""
+        return {
+            address: None if self.etcd.has_lost_data(self._machine(address), seen) else seen
+            for address, seen in self.platform.observe(targets, self.digest).items()
+        }
 
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
         """Create the machine and have it join its cluster."""

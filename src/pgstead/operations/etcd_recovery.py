@@ -7,9 +7,8 @@ from dataclasses import dataclass, replace
 from functools import partial, reduce
 from pathlib import Path
 
-from pgstead import agent
 from pgstead.clusters.etcd import quarantine
-from pgstead.clusters.etcd.member import has_raft_log
+from pgstead.clusters.etcd.member import committed_index
 from pgstead.clusters.etcd.membership import quorum
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, PatroniScope
@@ -19,17 +18,14 @@ from pgstead.clusters.patroni.stale_keys import (
     read_first_holder,
 )
 from pgstead.engine.resource import Data, Observed, Step, Steps, Unknown
-from pgstead.errors import Refused
-from pgstead.machine import path
+from pgstead.errors import PlatformError, Refused
 from pgstead.membership import administrator
-from pgstead.modules.etcd_server.machine import DATA
 from pgstead.operations.etcd_recreation import scopes_with_data
 from pgstead.operations.failover import lead_again
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import Session, open_session
-from pgstead.reach.base import as_user
 from pgstead.waiting import wait
 
 _COMMAND = "etcd recover"
@@ -143,13 +139,13 @@ def require_no_quorum(cluster: EtcdCluster, survivor: str) -> None:
 
 
 def _may_have_log(session: Session, machine: str) -> bool:
-    return has_raft_log(session.platform, session.machine(machine)) is not False
+    return committed_index(session.platform, session.machine(machine)) != 0
 
 
 def _committed_index(session: Session, machine: str) -> int:
-    argv = as_user("etcd", agent.command("etcd/raft_log.py", path(DATA)))
-    done = session.platform.reach(machine).run(argv, timeout=300)
-    return int(done.check(f"cannot read the raft log of {machine}", lines=1).stdout)
+    if (index := committed_index(session.platform, session.machine(machine))) is None:
+        raise PlatformError(f"cannot read the raft log of {machine}")
+    return index
 
 
 def _etcd_steps(

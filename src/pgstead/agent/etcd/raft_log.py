@@ -20,8 +20,11 @@ _DATA = _COMMIT = 3
 
 
 def committed_index(data: str) -> int:
-    """0 for a member that has no log."""
-    for file in sorted(Path(data, "member/wal").glob("*.wal"), reverse=True):
+    """0 for a member that has no log. Raises `OSError` for one that cannot be read."""
+    files = []
+    with suppress(FileNotFoundError):
+        files = [file for file in Path(data, "member/wal").iterdir() if file.suffix == ".wal"]
+    for file in sorted(files, reverse=True):
         states = [record for record in _records(file) if record.startswith(_HARD_STATE)]
         commits = []
         for record in states[-2:]:  # a crash may have torn the last one

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
+from pgstead import agent
 from pgstead.clients.etcd import EtcdError
 from pgstead.clusters import recorded_members
 from pgstead.clusters.decisions import decided, wait_until_decided
@@ -17,11 +18,13 @@ from pgstead.clusters.groups import EtcdCluster, Groups, Previous
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.connection import host_port
 from pgstead.engine.lost import has_served
-from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps
+from pgstead.engine.resource import Data, Observed, Present, Recorded, Resource, Step, Steps
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine, path
 from pgstead.membership import EtcdMember
 from pgstead.platforms.base import Platform
+from pgstead.platforms.software import RUNNING
+from pgstead.reach.base import as_user
 from pgstead.waiting import wait
 
 JOIN_SECONDS = 120.0
@@ -52,6 +55,19 @@ class EtcdMachines:
         client = self.clusters[member.cluster].client()
         return client.health(member.address, member.client_port).serves
 
+    def has_lost_data(self, machine: Machine | None, seen: Observed) -> bool:
+        """Whether it is down and has to join again."""
+        is_down = isinstance(seen, Present) and seen.values.get("running:etcd") != RUNNING
+        return is_down and machine is not None and self._must_join_again(machine)
+
+    def _must_join_again(self, machine: Machine) -> bool:
+        """Without a quorum of the others, an emptied member is left to `etcd recover`."""
+        member = machine.membership
+        if not isinstance(member, EtcdMember) or committed_index(self.platform, machine) != 0:
+            return False
+        view = look(self._others(member))
+        return view is not None and view.has_quorum and self._has_served(machine, view)
+
     def create(self, resource: Resource, machine: Machine, recorded: Recorded | None) -> Steps:
         """Steps until it is a voting member that serves; see `membership.join`."""
         member = machine.membership
@@ -59,6 +75,8 @@ class EtcdMachines:
         if self._first_time(member):
             yield from self.platform.create(resource, {})
             return
+        if self._must_join_again(machine):  # its etcd keeps restarting as the former member
+            yield from self.platform.delete(_recorded(resource, recorded), data=Data.ASIDE)
         running = False
         while True:
             decide = partial(self._join, machine, member, running=running)
@@ -98,13 +116,16 @@ class EtcdMachines:
         )
 
     def _has_data(self, machine: Machine, view: View | None) -> bool:
-        """Whether there is a raft log.
+        """Whether there is a raft log: an etcd that fails to start creates its other files.
 
         A volume that the user provided cannot be looked into while its machine is gone: it
         holds data if the member has served before, and none if the member is new.
         """
-        if (has_log := has_raft_log(self.platform, machine)) is not None:
-            return has_log
+        folders = [d.path for d in machine.software.directories if d.data]
+        with suppress(PlatformError):
+            reach = self.platform.reach(machine.name)
+            logs = (path(f"{folder}/member/wal") for folder in folders)
+            return any(reach.run(["test", "-e", log]).code == 0 for log in logs)
         kept = self.platform.keeps_data(machine.name)
         return self._has_served(machine, view) if kept is None else kept
 
@@ -280,11 +301,10 @@ def _recorded(resource: Resource, recorded: Recorded | None) -> Recorded:
     )
 
 
-def has_raft_log(platform: Platform, machine: Machine) -> bool | None:
-    """None if that cannot be seen. An etcd that fails to start creates its other files again."""
+def committed_index(platform: Platform, machine: Machine) -> int | None:
+    """0 if it has lost its data, even if it has begun a new raft log; None if that is not known."""
     (data,) = (folder for folder in machine.software.directories if folder.data)
-    script = 'test -d "$1/member/wal" && echo some || echo none'
-    with suppress(PlatformError):
-        done = platform.reach(machine.name).run(["sh", "-c", script, "sh", path(data.path)])
-        return {"some": True, "none": False}.get(done.stdout.strip())
+    argv = as_user(data.owner, agent.command("etcd/raft_log.py", path(data.path)))
+    with suppress(PlatformError, ValueError):
+        return int(platform.reach(machine.name).run(argv, timeout=300).stdout)
     return None
