@@ -11,6 +11,7 @@ from psycopg.conninfo import make_conninfo
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni.steps import patch, switch_over
+from pgstead.engine.resource import Data
 from pgstead.waiting import wait
 from support.backups import backed_up, execute, now
 from support.closed import trying
@@ -188,10 +189,80 @@ def test_destroy_archives_every_commit_although_no_leader_answers(layout: str) -
                 assert not ledger.lost(), fault.__name__
 
 
+@pytest.mark.parametrize("way", ["--as", "--from"])
+def test_an_interrupted_restore_takes_a_corrected_target(way: str) -> None:
+    with stack_in_memory("t-closed") as stack:
+        stack.write(SMALL, platform=beside_file(stack), backup={"verify": False})
+        stack.up()
+        backed_up(stack)
+        moments, rows = [], "SELECT count(*) FROM rows"
+        for statement in ("CREATE TABLE rows ()", *["INSERT INTO rows DEFAULT VALUES"] * 2):
+            execute(stack.dsn(), statement)
+            moments.append(now())
+        name = f"{stack.name}-copy"
+        where, file = (str(stack.file), way, name), stack.file.with_name(f"{name}.yaml")
+        if way == "--from":
+            where, file = (str(stack.file), way, str(stack.root / "backups")), stack.file
+            stack.run("destroy", "--yes", "--delete-data")
+        try:
+            kill_at(stack, "machine.", *where, "--latest", "--yes")
+            kill_at(stack, "stop PostgreSQL", *where, "--to", moments[0], "--yes")
+            kill_at(stack, "have the others", *where, "--to", moments[1], "--yes")
+            too_late = stack.run("restore", *where, "--latest", "--yes", code=1).stderr
+            assert "has already brought" in too_late
+            stack.run("restore", str(file))
+            assert execute(stack.run("dsn", str(file)).stdout.strip(), rows) == [1]
+            status = stack.json("status", str(file), code=None)
+            assert not any(member["discarded_wal"] for member in status["members"])
+        finally:
+            stack.run("destroy", str(file), "--yes", "--delete-data", "--delete-backups")
+
+
+def test_a_restore_ends_although_standbys_cannot_start_or_machines_are_lost() -> None:
+    with stack_in_memory("t-closed") as stack:
+
+        def up(**parameters: int) -> None:
+            cluster = {**SMALL, "etcd": {"members": 3}}
+            cluster["postgres"] = {"members": 3, "parameters": parameters}
+            stack.write(cluster, platform=beside_file(stack), backup={"verify": False})
+            stack.up()
+
+        up(max_prepared_transactions=10)
+        backed_up(stack)
+        prepare = "BEGIN; CREATE TABLE kept AS SELECT 1; PREPARE TRANSACTION 'x'"
+        execute(stack.dsn(), prepare, "COMMIT PREPARED 'x'")
+        moment = now()
+        execute(stack.dsn(), "DROP TABLE kept")
+        up()
+        kill_at(stack, "put the restored data", "--to", moment, "--yes")
+        all_crash(stack)
+        assert "was interrupted" in stack.run("start", code=1).stderr
+        stack.run("restore")
+        execute(stack.dsn(), "INSERT INTO kept VALUES (2)")
+
+        standbys = members(stack).postgres.keys() - {stack.leader()}
+        kill_at(stack, "have the others", "--latest", "--yes")
+        with session_of(stack) as session:
+            for name in ("etcd-2", "etcd-3", *standbys):
+                recorded = session.state.recorded()[f"machine.{name}"]
+                for step in session.platform.delete(recorded, data=Data.DELETE):
+                    step.run()
+        if stack.json("etcd", "recover", "--yes")["leaderless"]:
+            stack.run("failover", "--yes", "--accept-loss")
+        stack.up()
+        stack.run("restore")
+        assert execute(stack.dsn(), "TABLE kept") == [1, 2]
+        stack.becomes_whole()
+
+
 def kill_at(stack: Stack, step: str, *words: str) -> None:
     process = stack.start("restore", *words)
     assert process.stderr is not None
-    has_begun = any(line.startswith(step) for line in process.stderr)
+    lines = []
+    for line in process.stderr:
+        lines.append(line)
+        if line.startswith(step):
+            break
     process.kill()
     process.communicate()
-    assert has_begun
+    assert lines[-1].startswith(step), "".join(lines)

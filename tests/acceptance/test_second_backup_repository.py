@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from pgstead.api.calls import ASKING
+from pgstead.errors import Refused
+from pgstead.operations.destroy import destroy
 from pgstead.waiting import wait
 from support.backup_server import USER
 from support.backups import SLOWLY, backed_up, execute, now, refusal
-from support.members import kill
+from support.members import kill, power_off
 from support.memory import beside_file, stack_in_memory
 from support.stack import SMALL, Stack
 
@@ -156,8 +161,14 @@ def the_first_is_lost_and_then_the_leader(stack: Stack) -> None:
 
 def everything_comes_back_from_the_second(stack: Stack) -> None:
     note(stack, "after the restore")
-    wanted = notes(stack)
     (stack.folder / "passphrase").write_text(stack.run("state", "passphrase").stdout)
+    home = patch.dict(os.environ, HOME=str(stack.folder / "home"))
+    with home, pytest.raises(Refused, match="nothing was deleted"):
+        destroy(stack.file, ASKING, delete_data=True, accept_loss=lambda: False)
+    note(stack, "only on the standby")
+    wanted, leader = notes(stack), stack.leader()
+    power_off(stack, "postgres-1", "postgres-2")
+    shutil.rmtree(stack.machine(leader) / "var/lib/postgresql/data")
     said = stack.run("destroy", "--yes", "--delete-data").stderr
     assert "in the first repository may lack the last writes" in " ".join(said.split())
     shutil.rmtree(stack.folder / ".pgstead")

@@ -42,6 +42,8 @@ FORMAT = 1
 DAMAGE_FILE = "broken.json"
 
 _NEVER_BLOCKED = "destroy"
+_REPAIRS = ("failover", "rebuild", "start", "up")
+"""A restore cannot end while members are down, so it allows these once its data leads."""
 _HEADER = ".header"
 _NO_HEADER = {"format": 1, "release": "0.3.0 or earlier"}
 
@@ -238,6 +240,11 @@ class Journal:
         return self._work("restore")
 
     @property
+    def restored_leads(self) -> Entry:
+        """Exists once the data of that restore leads. Earlier releases pass over such an entry."""
+        return self.entry("restore-leads")
+
+    @property
     def filling(self) -> Work[restore_plan.Restores]:
         """The data that still has to be restored into new machines."""
         return self._work("filling")
@@ -294,6 +301,8 @@ class Journal:
             raise error
         for name, kind in KINDS.items():
             waits = command not in kind.ended_by if kind.ended_by else command in kind.blocks
+            if name == "restore" and command in ("etcd recover", *_REPAIRS):
+                waits = command in _REPAIRS and not self.restored_leads.exists()
             if waits and command != _NEVER_BLOCKED and self._work(name).exists():
                 raise kind.refusal(self.stack, self.file)
 

@@ -17,7 +17,7 @@ from pgstead.waiting import wait
 from support.backup_server import USER
 from support.backups import SLOWLY, backed_up, catalog, execute, refusal
 from support.debian import programs
-from support.members import processes
+from support.members import power_off, processes
 from support.memory import beside_file, stack_in_memory
 from support.processes import those
 from support.shared_cluster import shared_cluster
@@ -134,6 +134,7 @@ def test_backups_outlive_their_stack_and_its_state(stack: Stack) -> None:
 
 def destroy_names_the_way_back(stack: Stack) -> None:
     sql(stack, "INSERT INTO notes VALUES ('last')")
+    power_off(stack, "db")
     said = stack.run("destroy", "--yes", "--delete-data").stdout
     assert f"Backups kept in {stack.folder}/old/{stack.name}-" in said
     assert "--latest` brings the stack back" in said

@@ -180,6 +180,11 @@ def _backup_to_copy(server: Server, timeline: int, at: int) -> TakenBackup:
     lines = list_archive(server, stanza, THOROUGH).timelines
     if timeline not in {one.number for one in lines} or is_cut_off([backup], lines, timeline):
         raise Failure("WAL is missing in the archive")
+    # A standby gets no history from the archive, so it would replay past the fork, and serve that.
+    forks = next(line.left for line in lines if line.number == timeline)
+    former = (line for line in lines if line.number in forks and line.number >= backup.timeline)
+    if any(row.end > forks[line.number] for line in former for row in line.archived):
+        raise Failure("the archive has WAL since the last backup that the cluster has given up")
     if at - backup.first >= backup.size + 2**30:
         raise Failure("the last backup is too old")
     return backup

@@ -27,7 +27,7 @@ from pgstead.clusters.backups import calls
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root
-from pgstead.clusters.groups import PatroniScope, api, status_of
+from pgstead.clusters.groups import PatroniScope, api, layers, status_of
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.appointment import describes, forget_leader, last_to_lead
 from pgstead.clusters.patroni.outside_etcd import as_patroni
@@ -51,7 +51,12 @@ from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups import places
 from pgstead.operations.backups.restore_opening import push_open_files, record_open
-from pgstead.operations.backups.restore_outcome import converge_content, give_up_slots, outcome
+from pgstead.operations.backups.restore_outcome import (
+    converge_content,
+    give_up_slots,
+    outcome,
+    record_spared,
+)
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
 from pgstead.operations.backups.restore_source import (
     SOURCE_THEN,
@@ -74,6 +79,11 @@ from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for
 
 REWIND_SECONDS, REPLAY_SECONDS = 1800.0, 120.0
 """Seconds for a member to be rewound, and then to replay more WAL, before it is copied again."""
+
+_ETCD_SECONDS = 60.0
+
+_FAILED_STARTS = 4
+"""A rewound member never starts if its WAL needs a higher limit than the stack file now gives."""
 
 LEADER_SECONDS = 180.0
 """Seconds for a member to lead once it was started with restored data."""
@@ -172,6 +182,8 @@ def carry_out(
     """Run the steps of the plan that are not done yet. Seconds are counted from `began`."""
     target = only_target(session, planned.target)
     run = _Run(session, target, planned, stopped=session.journal.restoring.exists())
+    if run.stopped:
+        _start_other_machines(session, target)
     try:
         run_steps(
             session,
@@ -200,6 +212,24 @@ def carry_out(
     )
 
 
+def _start_other_machines(session: Session, target: Servers) -> None:
+    """After a loss of power. `pgstead start` would also start members that have the old data."""
+
+    def start(machine: str) -> None:
+        with suppress(NotReady, PlatformError):  # the step that needs it says so
+            session.platform.start(machine)
+
+    try:
+        _check_etcd(session, target)
+    except Refused:
+        others = (machine for machine in session.machines if machine.name not in target.machines)
+        for names in layers(others):
+            for_each(start, names)
+        answers = partial(_check_etcd, session, target)
+        hint = f"if most of its members are lost, run `pgstead etcd recover {session.file}`"
+        wait(answers, deadline=_ETCD_SECONDS, what="etcd", despite=Refused, hint=hint)
+
+
 def unfinished(session: Session) -> Restoring | None:
     """The plan of an interrupted restore; None if there is none."""
     return session.journal.restoring.load()
@@ -207,7 +237,18 @@ def unfinished(session: Session) -> Restoring | None:
 
 def record_plan(session: Session, planned: Restoring) -> None:
     """Record the plan in the state, so that the next run can finish it."""
+    session.journal.restored_leads.clear()
     session.journal.restoring.write(planned)
+
+
+def _record_leading(run: _Run) -> None:
+    record_spared(run.session, run.target, run.planned)
+    run.session.journal.restored_leads.write(run.planned.goal)
+
+
+def _record_end(session: Session) -> None:
+    session.journal.restoring.clear()
+    session.journal.restored_leads.clear()
 
 
 def _steps(run: _Run) -> Iterator[Step]:
@@ -227,13 +268,14 @@ def _steps(run: _Run) -> Iterator[Step]:
     if is_new:
         yield Step("note that applications may log in", partial(record_open, session, target.name))
         target = run.target = only_target(session, target.name)
-    if target.scope is not None:
+    if target.scope is not None and not session.journal.restored_leads.exists():
         yield Step("have etcd forget who led", partial(_reset_patroni_keys, run))
     if is_new:
         yield Step(f"open {first} to applications", partial(push_open_files, session, [first]))
     yield Step(f"start {first}", partial(start_leader, session, target, first))
     if is_new and (rest := [each.name for each in session.machines if each.name != first]):
         yield Step("update the other machines", partial(push_open_files, session, rest))
+    yield Step("note that it leads", partial(_record_leading, run))
     if run.others:
         yield Step("have the others follow", partial(start_standbys, session, target, run.others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
@@ -241,7 +283,7 @@ def _steps(run: _Run) -> Iterator[Step]:
     yield Step(title, partial(converge_content, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
     yield Step("remove what is no longer needed", cleaning)
-    yield Step("note that it is done", session.journal.restoring.clear)
+    yield Step("note that it is done", partial(_record_end, session))
 
 
 def _data_steps(run: _Run) -> Iterator[Step]:
@@ -370,7 +412,7 @@ def _is_stuck(scope: PatroniScope, member: PatroniMember, write_wal: Callable[[]
     A rewound member may wait for one more WAL record than an idle leader writes, so `write_wal` is
     called while waiting.
     """
-    seen, since = ("", 0), time.monotonic()
+    seen, since, failures = ("", 0), time.monotonic(), 0
     amounts, progress, measured = work.of_scope(scope), Progress(since), since
     with waiting_for(f"{member.name} to follow", LONGEST) as shown:
         while True:
@@ -382,11 +424,13 @@ def _is_stuck(scope: PatroniScope, member: PatroniMember, write_wal: Callable[[]
             now = (status.state, status.position) if status else ("", 0)
             if now != seen:
                 seen, since, shown.reason = now, time.monotonic(), now[0]
+                failures += now[0] == "start failed"
             if time.monotonic() - measured > WORDS_EVERY:  # Patroni tells nothing of a rewind
                 progress.note(measured := time.monotonic(), amounts())
                 since, shown.reason = max(since, progress.moved), progress.text or now[0]
             started = seen[0] in ("starting", "running")
-            if time.monotonic() - since > (REPLAY_SECONDS if started else REWIND_SECONDS):
+            is_late = time.monotonic() - since > (REPLAY_SECONDS if started else REWIND_SECONDS)
+            if is_late or failures >= _FAILED_STARTS:
                 return True
             write_wal()
             pause(0.25)
@@ -562,7 +606,7 @@ def _etcd(session: Session, scope: PatroniScope) -> EtcdClient:
     return etcd_of(session, scope) or as_patroni(session.machine(next(iter(scope.members))))
 
 
-def _check_etcd(session: Session, target: Servers) -> None:
+def _check_etcd(session: Session, target: Servers) -> bool:
     """Raise `Refused` unless etcd answers: the restored data could not lead without it."""
     if target.scope is not None:
         try:
@@ -572,3 +616,4 @@ def _check_etcd(session: Session, target: Servers) -> None:
                 f"a restore of {target.name} needs its etcd: {error.message}",
                 hint=f"if the stack is stopped or broken, run `pgstead up {session.file}` first",
             ) from None
+    return True

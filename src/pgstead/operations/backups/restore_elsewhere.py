@@ -75,7 +75,9 @@ def copy(
     Its stack file appears beside the other. Raises `SpecError` if there is one by that name.
     """
     new = file.absolute().parent / f"{name}.yaml"
-    if not is_filling(new):
+    if is_filling(new):
+        change_target(new, replace(wanted, target=None, repository=None))
+    else:
         if new.exists():
             raise SpecError(f"{new} exists already", hint="give the copy another name")
         with open_session(file) as session:
@@ -196,20 +198,7 @@ def bring_back(
     wanted.check_moment()
     if is_filling(file) and not chosen:
         if given:
-            with open_session(file, command=RESTORE) as session:
-                source: dict[str, Any] = {}
-                if repositories_of(session, wanted.repository) == (wanted.repository,):
-                    only = places.all_wanted(session)[str(wanted.repository)]
-                    source = {"place": places.position_of(session, only), "continues": False}
-                meant = {target.name for target in targets(session, wanted.target)}
-                goal = {"moment": wanted.moment, "point": wanted.point, **source}
-                goal["backup"] = wanted.backup or ""
-                session.journal.filling.write(
-                    [
-                        replace(planned, **(goal if planned.target in meant else source))
-                        for planned in session.journal.filling.load() or ()
-                    ]
-                )
+            change_target(file, wanted)
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
@@ -428,6 +417,40 @@ def is_filling(file: Path) -> bool:
         return session.journal.filling.load() is not None
 
 
+def is_closed(file: Path) -> bool:
+    """Whether an interrupted restore was into servers that have admitted no application yet."""
+    with open_session(file) as session:
+        planned = unfinished(session)
+        return planned is not None and planned.target in session.journal.closed
+
+
+def change_target(file: Path, wanted: Wanted) -> None:
+    """Give it to the pending restores. Raises `Refused` for one whose data is in place."""
+    with open_session(file, command=RESTORE) as session:
+        source: dict[str, Any] = {}
+        if repositories_of(session, wanted.repository) == (wanted.repository,):
+            only = places.all_wanted(session)[str(wanted.repository)]
+            source = {"place": places.position_of(session, only), "continues": False}
+        meant = {target.name for target in targets(session, wanted.target)}
+
+        def changed(plan: Restoring) -> Restoring:
+            if plan.target not in meant or (plan.origin and plan.is_for(wanted)):
+                return replace(plan, **source)
+            goal = {"moment": wanted.moment, "point": wanted.point, **source}
+            return replace(plan, backup=wanted.backup or "", backup_end=0.0, **goal)
+
+        begun = unfinished(session)
+        if begun and begun.target in meant and not begun.is_for(wanted):
+            if begun.recovered:
+                raise Refused(
+                    f"the interrupted restore has already brought {begun.target} to {begun.goal}",
+                    hint=f"`pgstead restore {file}` finishes it; then restore or copy it again",
+                )
+            planned = _complete_plan(session, changed(begun))
+            record_plan(session, replace(planned, machine=begun.machine))
+        session.journal.filling.write(list(map(changed, session.journal.filling.load() or ())))
+
+
 def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
     """Create the machines, and run the restores that are still pending."""
     began = time.monotonic()
@@ -468,17 +491,21 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
 
 def _complete_plan(session: Session, pending: Restoring) -> Restoring:
     """A pending restore's plan, now that the new machines exist."""
+    wanted = Wanted(pending.moment, pending.point, pending.target, backup=pending.backup or None)
     if pending.origin is not None:  # targets are called as their stack is
-        with open_session(Path(pending.origin[0])) as origin:
+        file, name = pending.origin
+        with open_session(Path(file)) as origin:
             names = [original.name for original in targets(origin)]
-        target = targets(session)[names.index(pending.origin[1])]
+            if not pending.backup_end:  # its target was changed
+                (pending,) = _plans_of_copy(origin, replace(wanted, target=name))
+                flush(origin, only_target(origin, name), pending)
+        target = targets(session)[names.index(name)]
         return replace(pending, target=target.name, machine=machine_to_restore(target), keep="")
     target = only_target(session, pending.target)
     _check_other_site(session, target)
     located = replace(pending, machine=machine_to_restore(target))
     if pending.folder is not None and session.stack.backup and not session.stack.backup.repository:
         _copy_backups(session, Path(pending.folder))
-    wanted = Wanted(pending.moment, pending.point, target.name, backup=pending.backup or None)
     try:
         return make_plan(session, wanted, located)
     except PgsteadError as error:

@@ -103,21 +103,28 @@ def give_up_slots(
                 client.put(key, json.dumps(changed))
 
 
+def record_spared(session: Session, target: Servers, planned: Restoring) -> None:
+    """Keep `up` from removing what the restore has brought back."""
+    access = spared.accesses(session.blueprint.machines)[target.name]
+    with _connected(session, target, postgres.wait_primary(_servers(session, target))) as server:
+        valid = [name for name, database in server.databases().items() if not database.invalid]
+        kept = Spared.of(access, server.roles(), valid)
+    if target.scope is None and planned.origin is None:
+        lost = {*planned.slots, *(slot.name for slot in access.slots if not slot.drop)}
+        kept = replace(kept, slots=tuple(sorted(lost)))
+    session.journal.spare({**session.journal.spared, target.name: kept})
+
+
 def converge_content(
     session: Session, target: Servers, planned: Restoring, notes: list[str]
 ) -> None:
     """Set roles, databases and grants as the stack file says, but drop nothing. Adds to `notes`."""
     access = spared.accesses(session.blueprint.machines)[target.name]
     declared = [slot for slot in access.slots if not slot.drop]
+    kept = session.journal.spared.get(target.name, Spared())
     primary = postgres.wait_primary(_servers(session, target))
     with _connected(session, target, primary) as server:
         databases = server.databases()
-        valid = [name for name, database in databases.items() if not database.invalid]
-        kept = Spared.of(access, server.roles(), valid)
-        if target.scope is None and planned.origin is None:
-            lost = {*planned.slots, *(slot.name for slot in declared)}
-            kept = replace(kept, slots=tuple(sorted(lost)))
-        session.journal.spare({**session.journal.spared, target.name: kept})
         notes += kept.warnings()
         try:
             converge(server, kept.applied(access))

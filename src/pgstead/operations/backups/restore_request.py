@@ -90,6 +90,9 @@ class RestoreRequest:
         """Replace the data by the `goal` that `for_machines` gave; empty if the user declined."""
         if not self.has_target and restore_elsewhere.is_filling(self.file):
             return restore_elsewhere.finish(self.file, talk)
+        if not self.clusters and restore_elsewhere.is_closed(self.file):
+            restore_elsewhere.change_target(self.file, goal)
+            return restore_elsewhere.finish(self.file, talk)
         wanted = goal if self.has_target else None
         done = restore(self.file, wanted, accept=accept, say=talk.say, tell=talk.tell)
         if done and restore_elsewhere.is_filling(self.file):
