@@ -141,9 +141,16 @@ def _last(platform: Platform, machine: str) -> str:
         reach = platform.reach(machine)
         for down in services_down(reach, LOGGING[:1]):
             return str(down)
-        lines = recent(reach.logs(LOGGING[0], lines=LOG_LINES), datetime.now(UTC))
-        return next((line.text for line in reversed(lines) if line.ends_server), "")
+        return failure.text if (failure := last_failure(platform, machine)) else ""
     return ""
+
+
+def last_failure(platform: Platform, machine: str) -> LogLine | None:
+    """The line with which a member's PostgreSQL has last ended, if that was lately."""
+    with suppress(PgsteadError):
+        lines = recent(platform.reach(machine).logs(LOGGING[0], lines=LOG_LINES), datetime.now(UTC))
+        return next((line for line in reversed(lines) if line.ends_server), None)
+    return None
 
 
 def read(reach: Reach, folder: str, services: Iterable[str], owner: str = "postgres") -> Condition:

@@ -82,7 +82,7 @@ REWIND_SECONDS, REPLAY_SECONDS = 1800.0, 120.0
 
 _ETCD_SECONDS = 60.0
 
-_FAILED_STARTS = 4
+_FAILED_STARTS = 6
 """A rewound member never starts if its WAL needs a higher limit than the stack file now gives."""
 
 LEADER_SECONDS = 180.0
@@ -401,18 +401,24 @@ def start_standbys(session: Session, target: Servers, others: list[str]) -> None
     for machine in others:
         member = target.scope.members[machine]
         log_tail = partial(condition.last_words, session.platform, [machine])
-        if _is_stuck(target.scope, member, write_wal):
+        last_failure = partial(condition.last_failure, session.platform, machine)
+        if _is_stuck(target.scope, member, write_wal, last_failure):
             api(member).reinitialize()
         wait_copied(target.scope, member, log_tail)
 
 
-def _is_stuck(scope: PatroniScope, member: PatroniMember, write_wal: Callable[[], None]) -> bool:
+def _is_stuck(
+    scope: PatroniScope,
+    member: PatroniMember,
+    write_wal: Callable[[], None],
+    last_failure: Callable[[], object],
+) -> bool:
     """Whether a standby fails to follow the leader, and has to be copied again.
 
     A rewound member may wait for one more WAL record than an idle leader writes, so `write_wal` is
     called while waiting.
     """
-    seen, since, failures = ("", 0), time.monotonic(), 0
+    seen, since, failures = ("", 0), time.monotonic(), set()
     amounts, progress, measured = work.of_scope(scope), Progress(since), since
     with waiting_for(f"{member.name} to follow", LONGEST) as shown:
         while True:
@@ -424,13 +430,15 @@ def _is_stuck(scope: PatroniScope, member: PatroniMember, write_wal: Callable[[]
             now = (status.state, status.position) if status else ("", 0)
             if now != seen:
                 seen, since, shown.reason = now, time.monotonic(), now[0]
-                failures += now[0] == "start failed"
+            if now[0] == "start failed":  # that also lasts through a rewind, so the log decides
+                failures.add(last_failure())
+                pause(1.0)
             if time.monotonic() - measured > WORDS_EVERY:  # Patroni tells nothing of a rewind
                 progress.note(measured := time.monotonic(), amounts())
                 since, shown.reason = max(since, progress.moved), progress.text or now[0]
             started = seen[0] in ("starting", "running")
             is_late = time.monotonic() - since > (REPLAY_SECONDS if started else REWIND_SECONDS)
-            if is_late or failures >= _FAILED_STARTS:
+            if is_late or len(failures) >= _FAILED_STARTS:
                 return True
             write_wal()
             pause(0.25)
