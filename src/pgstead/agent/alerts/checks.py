@@ -209,8 +209,8 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
         )
     for name in server.facts.get("namesakes", ()):
         yield Finding(
-            f"another receiver of WAL has the name of the member {name}, which therefore streams"
-            f" as {name}{ALIAS}",
+            f"another receiver of WAL has the name of the member {name}, which therefore has the"
+            f" alias {name}{ALIAS}",
             "commits",
             "give it another application_name, which by default is a subscription's name; this"
             " ends an hour later",

@@ -22,7 +22,7 @@ from pgstead.platforms.hosts.observe import HOST, card, resource_there
 from pgstead.platforms.hosts.packages import LEFT_ALONE, NO_MAIN_CLUSTER
 from pgstead.platforms.hosts.places import CARD, Places, recorded_places
 from pgstead.platforms.hosts.processes import KILL_SECONDS, STOP_SECONDS, Processes
-from pgstead.reach.base import Finished
+from pgstead.reach.base import Finished, as_user
 from pgstead.reach.guest import GuestReach
 from pgstead.reach.work import DELETING, run_patiently
 from pgstead.waiting import wait
@@ -39,6 +39,10 @@ def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, st
     def set_up() -> None:
         guest = deployment.guest(machine)
         _guard(deployment, machine)
+        for folder in machine.software.directories:
+            if folder.data and folder.owner == "postgres":
+                argv = agent.command("hosts/empty-folders.sh", places.of(folder.path))
+                guest.way.run(as_user(folder.owner, argv))  # a new host may lack that user
         if guest.way.run(["test", "-e", str(files.done)]).code == 0:
             return  # services that run are not to be started again
         guest.way.push(File(places.card, card(deployment, machine), mode=0o644))
