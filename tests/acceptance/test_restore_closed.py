@@ -11,6 +11,7 @@ from psycopg.conninfo import make_conninfo
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni.steps import patch, switch_over
+from pgstead.clusters.patroni.succession import give_leader_key
 from pgstead.engine.resource import Data
 from pgstead.waiting import wait
 from support.backups import backed_up, execute, now
@@ -253,6 +254,35 @@ def test_a_restore_ends_although_standbys_cannot_start_or_machines_are_lost() ->
         stack.run("restore")
         assert execute(stack.dsn(), "TABLE kept") == [1, 2]
         stack.becomes_whole()
+
+
+def test_a_resumed_restore_chooses_the_leader_only_until_its_data_has_led() -> None:
+    with stack_in_memory("t-closed") as stack:
+        cluster = {**SMALL, "postgres": {"members": 3}}
+        stack.write(cluster, platform=beside_file(stack), backup={"verify": False})
+        stack.up()
+        backed_up(stack)
+        moment, first, dsn = now(), stack.leader(), stack.dsn("--admin", "--with-password")
+        execute(dsn, "CREATE ROLE witness")
+        servers = members(stack)
+        standbys = sorted(servers.postgres.keys() - {first})
+        kill_at(stack, "prepare the members", "--to", moment, "--yes")
+        with session_of(stack) as session:  # as if their hosts had booted
+            (scope,) = session.groups.patroni.values()
+            for name in standbys:
+                session.platform.start(name)
+            give_leader_key(servers.etcd, scope, standbys[0], 0, accept_loss=True)
+        eventually(lambda: any(servers.api(name).leads() for name in standbys), 120)
+        kill_at(stack, "wait until all")
+        eventually(lambda: servers.up("primary") == {first}, 60)
+        assert execute(dsn, HAS_DATA) == [False]
+
+        with writing(stack.dsn()) as ledger:
+            with session_of(stack) as session:  # earlier releases do not write it
+                session.journal.restored_leads.clear()
+            leave_behind(stack, ledger, first, standbys[0])
+            stack.run("restore")
+            ledger.goes_on()
 
 
 def kill_at(stack: Stack, step: str, *words: str) -> None:

@@ -244,7 +244,14 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
             "remarks": journal.remarks,
             "last_commit": journal.last_commit,
             "timeline": newest_history(server.data),
+            "is_unused": _is_as_restored(server),
         }
+
+
+def _is_as_restored(server: Server) -> bool:
+    """A start writes that file. A rewound or copied member lacks it too, but has another state."""
+    is_shut_down = server.control().get("Database cluster state") == "shut down"
+    return is_shut_down and not os.path.exists(f"{server.data}/postmaster.opts")
 
 
 def clean_up_restore(server: Server) -> None:

@@ -114,7 +114,8 @@ class _Run:
     """One run of a restore, and its results so far.
 
     `stopped` means that the servers may be stopped, also by an earlier run. `reads` are the
-    settings with which the machine reads the backups, and `timeline` is that of its data.
+    settings with which the machine reads the backups. Its data has that `timeline`, and `is_unused`
+    until Patroni first starts it.
     """
 
     session: Session
@@ -126,6 +127,7 @@ class _Run:
     reads: Mapping[str, str] = field(default_factory=dict)
     reached: datetime | None = None
     timeline: int = 0
+    is_unused: bool = False
 
     @property
     def others(self) -> list[str]:
@@ -273,9 +275,9 @@ def _steps(run: _Run) -> Iterator[Step]:
     if is_new:
         yield Step(f"open {first} to applications", partial(push_open_files, session, [first]))
     yield Step(f"start {first}", partial(start_leader, session, target, first))
+    yield Step("note that it leads", partial(_record_leading, run))
     if is_new and (rest := [each.name for each in session.machines if each.name != first]):
         yield Step("update the other machines", partial(push_open_files, session, rest))
-    yield Step("note that it leads", partial(_record_leading, run))
     if run.others:
         yield Step("have the others follow", partial(start_standbys, session, target, run.others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
@@ -453,7 +455,7 @@ def _clear_standbys(run: _Run) -> None:
 def _confirm_data(run: _Run) -> None:
     run.stopped = True
     answer = calls.ask(run.session, run.planned.machine, "confirm", keep=_kept_suffix(run.planned))
-    run.timeline = answer["timeline"]
+    run.timeline, run.is_unused = answer["timeline"], answer["is_unused"]
     run.kept += answer["kept"]
     run.notes += answer["remarks"]
     if last_commit := answer["last_commit"]:
@@ -586,8 +588,12 @@ def _reset_patroni_keys(run: _Run) -> None:
     session, scope, planned = run.session, run.target.scope, run.planned
     assert scope is not None  # noqa: S101 - the caller has checked
     client = _etcd(session, scope)
-    if planned.recovered and describes(view_through(client, scope), planned.system, run.timeline):
-        return
+    if planned.recovered:
+        view = view_through(client, scope)
+        if not run.is_unused and describes(view, planned.system, run.timeline):
+            return
+        if view.leader:  # members were started meanwhile, maybe with the former data
+            _stop(run)
     declared = scope.first.settings.get("slots") if session.journal.filling.exists() else None
     give_up_slots(client, scope.prefix, planned, declared)
     identity = {IDENTITY: planned.system} if planned.system else {}
