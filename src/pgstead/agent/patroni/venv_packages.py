@@ -24,7 +24,7 @@ def install_patroni(folder: str, lock: str, requirement: str) -> None:
         return
     # Two packages have no wheels. In isolation, pip would build them with an unchecked setuptools.
     builder = next(line for line in lock.splitlines() if line.startswith("setuptools=="))
-    options = ("--no-build-isolation", "--use-pep517")
+    options = ("--no-build-isolation", "--use-pep517", "--no-cache-dir")
     for text in (builder, lock):
         with tempfile.NamedTemporaryFile("w") as file:
             print(text, file=file, flush=True)
