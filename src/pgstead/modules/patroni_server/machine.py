@@ -670,10 +670,10 @@ def cautions(variables: PatroniServer, context: Context) -> tuple[str, ...]:
 
 def _replication(patroni: Patroni) -> Iterator[str]:
     if not patroni.is_synchronous:
-        yield "replication is asynchronous: a failover may lose writes that were confirmed."
+        yield "patroni.is_synchronous is false: a failover may lose writes that were confirmed."
     elif not patroni.synchronous_settings.strict:
         yield (
-            "synchronous replication is not strict: without a standby, the primary"
+            "patroni.synchronous_settings.strict is false: without a standby, the primary"
             " confirms writes that no other server has, and nobody can take over from it."
         )
 
