@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -187,7 +187,16 @@ def members_get_their_names_back_when_the_leader_forgets(cluster: Publisher) -> 
     servers, leader = cluster.servers, cluster.await_copies()
     cluster.subscriber.assert_agrees(cluster.ledger)
     (patroni,) = mains(cluster.stack, leader, "patroni")
-    psutil.Process(patroni).kill()
+    standbys = servers.postgres.keys() - {leader}
+    frozen = [psutil.Process(*mains(cluster.stack, name, "patroni")) for name in standbys]
+    forgotten = "SELECT current_setting('pgstead.namesakes', true) = '' IS NOT FALSE"
+    with ExitStack() as thaw:  # meanwhile they keep their aliases, and still acknowledge
+        for process in frozen:
+            process.suspend()
+            thaw.callback(process.resume)
+        psutil.Process(patroni).kill()
+        eventually(lambda: servers.one(leader, forgotten), 60)
+        cluster.ledger.goes_on(30, rows=20)
     eventually(lambda: counted_names(servers, leader) == servers.postgres.keys() - {leader}, 60)
     cluster.ledger.goes_on()
     cluster.stack.becomes_whole(180)

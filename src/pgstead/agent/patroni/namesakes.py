@@ -17,6 +17,9 @@ from pgstead.agent.postgres.standby_settings import ALIAS, NAMESAKES
 BORROWED: dict[str, float] = {}
 """The members whose names others have used lately, and when that was last seen."""
 
+_ALIASED: set[str] = set()
+"""The standbys that stream under their aliases. One whose Patroni is down cannot change back."""
+
 _MEMORY_SECONDS = 3600
 
 _SLOT_READER = "SELECT active_pid FROM pg_catalog.pg_replication_slots WHERE slot_name = %s"
@@ -26,7 +29,7 @@ FROM pg_catalog.pg_stat_replication WHERE pid = %s"""
 
 
 def streaming_name(member: str) -> str:
-    return member + ALIAS * (member in BORROWED)
+    return member + ALIAS * (member in BORROWED or member in _ALIASED)
 
 
 def _is_namesake(server: Any, pid: int, member: str) -> bool:
@@ -54,13 +57,16 @@ def keep_namesakes_out() -> None:
     def pg_stat_replication(read: Any, server: Any) -> Any:
         """Patroni chooses the synchronous standbys from these rows."""
         nonlocal genuine
-        known, genuine, rows = genuine, {}, []
-        for row in read(server):
+        known, genuine, rows, senders = genuine, {}, [], read(server)
+        _ALIASED.clear()
+        for row in senders:
             pid, name = row["pid"], str(row["application_name"])
             if not (member := known.get(pid) or _member_called(name)):
                 rows.append(row)
             elif pid in known or not _is_namesake(server, pid, member):
                 genuine[pid] = member
+                if name.endswith(ALIAS):
+                    _ALIASED.add(member)
                 if name == streaming_name(member):
                     rows.append({**row, "application_name": member})
         for name, seen in [*BORROWED.items()]:
