@@ -2,11 +2,12 @@
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from pgstead.agent.patroni.lost_slots import BY_FAILOVER, LOST
-from pgstead.agent.postgres.missing_slots import MissingSlots
+from pgstead.agent.postgres.missing_slots import MissingSlots, run_missing_slots
 from pgstead.agent.postgres.slot_readers import MISSING_SLOTS
 
 NOW, TABLE, READ = 1.8e9, "pg_16400_sync_16390_7", 'START_REPLICATION SLOT "{}" LOGICAL 0/0'
@@ -93,3 +94,13 @@ def test_no_line_is_lost_when_the_log_is_rotated(server: Server) -> None:
     (server.data / "current_logfiles").write_text("stderr postgresql-Sun.log\n")
     server.refuse("collected")
     assert server.missing() >= {"last", "collected"}
+
+
+def test_a_log_that_cannot_be_read_is_the_tasks_error_while_that_lasts(server: Server) -> None:
+    before_rounds = iter((server.log.mkdir, server.log.rmdir))
+    agent = Mock(member=Mock(data=str(server.data)), pause=lambda _: next(before_rounds)())
+    with pytest.raises(StopIteration):
+        run_missing_slots(agent, {"file": str(server.log)})
+    failure, success = (call.kwargs["error"] for call in agent.report.call_args_list)
+    assert "Is a directory" in failure
+    assert success is None

@@ -35,7 +35,9 @@ def run_missing_slots(agent: Agent, settings: Mapping[str, Any]) -> None:
         try:
             slots.update(time.time())
         except (OSError, ValueError) as error:
-            agent.log(f"cannot look for missing slots: {error}")
+            agent.report(agent.task, error=f"cannot look for missing slots: {error}")
+        else:
+            agent.report(agent.task, error=None)
 
 
 class MissingSlots:
