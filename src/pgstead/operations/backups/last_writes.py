@@ -89,8 +89,8 @@ class _LastWrites:
         ends, reasons = self._ask(partial(call, "end-server"), self._machines)
         if furthest := max(filter(ends.get, ends), key=ends.__getitem__, default=None):
             *_, was_primary = ends[furthest]
-            # A standby's new timeline would hide commits that only two silent members have.
-            if was_primary or len(self._silent) <= 1:
+            # A standby's new timeline would hide commits that only two unseen members have.
+            if was_primary or len(self._silent) + len(reasons) <= 1:
                 reasons += self._ask(partial(call, "everything"), [furthest])[1]
         return reasons
 
