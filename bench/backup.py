@@ -1,19 +1,33 @@
-"""Backups and their restore, beside pgBackRest called by hand; and what archiving costs."""
+"""Backups and their restore, beside pgBackRest called by hand; and what archiving costs.
+
+Block increments are compared with whole files if the `pgbackrest` on the PATH has them.
+"""
 
 from __future__ import annotations
 
 import json
 import os
 import re
+import resource
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from time import monotonic
 
-from measures import Measure, note, ratio, run, seconds
+from measures import ROOT, Measure, note, ratio, run, seconds
 from quickstart import PGSTEAD, stack
+
+from pgstead.agent.backups.repository_names import FIRST, SECOND
+from pgstead.modules.backups.pgbackrest import configuration_of
+from pgstead.modules.backups.versions import BLOCKS
+
+sys.path.append(str(ROOT / "tests"))
+from support.backup_server import BackupServer, backup_server
 
 SCALE = 130
 """Of pgbench: 2 GB."""
@@ -24,6 +38,17 @@ LARGE_SCALE = 1200
 CLIENTS = 8
 STEPS = ("restore postgres-", "recover to ", "stop PostgreSQL")
 """How the steps of a restore begin whose length depends on the data, and the one after them."""
+
+
+BLOCKS_SCALE = 40
+"""600 MB."""
+
+CHANGES = {
+    "the newest 1 % of rows": "aid > 0.99 * 100000 * {scale}",
+    "0.1 % of rows, scattered": "hashint4(aid) % 1000 = 0",
+    "5 % of rows, scattered": "hashint4(aid) % 20 = 0",
+}
+"""What is updated before each incremental backup. The last one changes nearly every page."""
 
 
 def pgstead(*words: str | Path) -> str:
@@ -112,6 +137,62 @@ def large_backups(rounds: int) -> list[Measure]:
     return [taken, by_us, ratio("backup, pgstead to by hand", by_us, taken, 1.1)]
 
 
+def processor_seconds(work: Callable[[], object]) -> float:
+    """Those of the programs that it starts."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    work()
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def backup_pair(server: BackupServer, kind: str, what: str) -> list[Measure]:
+    """A backup of the same data with whole files, and one with blocks in the second repository."""
+    measures = []
+    for repository, how in ((FIRST, "files"), (SECOND, "blocks")):
+        settings = {"repository": repository, "blocks_from": int(how == "blocks")}
+        took = processor_seconds(partial(server.ask, "backup", kind=kind, server=settings))
+        stored = server.ask("info", server=settings)["taken"][-1]["stored"]
+        measures.append(Measure(f"{what}, {how}: stored", (stored / 2**20,), "MiB"))
+        measures.append(Measure(f"{what}, {how}: processor time", (took,)))
+    return measures
+
+
+def restore_pair(server: BackupServer) -> list[Measure]:
+    """A restore of the newest backup of each repository."""
+    measures, stanza = [], server.ask("stanza")
+    for repository, how in ((FIRST, "files"), (SECOND, "blocks")):
+        options = (f"--config={server.place(configuration_of(repository))}", f"--stanza={stanza}")
+        copy = server.folder(f"/{how}")
+        words = ("pgbackrest", *options, f"--pg1-path={copy}", "restore")
+        took = processor_seconds(lambda words=words: server.as_server(*words).check_returncode())
+        shutil.rmtree(copy)
+        measures.append(Measure(f"restore of all four, {how}: processor time", (took,)))
+    return measures
+
+
+def block_increments(scale: int = BLOCKS_SCALE) -> list[Measure]:
+    """What backups store, and the processor time that they take, with and without blocks."""
+    release = seconds(["pgbackrest", "version"])[1].split()[-1]
+    if not BLOCKS.is_met_by(release):
+        note(f"block increments: skipped, needs pgBackRest {BLOCKS.release} and found {release}")
+        return []
+    with TemporaryDirectory() as name:
+        folder = Path(name)
+        folder.chmod(0o755)
+        (folder / "second").mkdir()
+        shutil.chown(folder / "second", "postgres")
+        second = {"repository": {"folder": f"{folder}/second"}}
+        with backup_server(folder, parameters={"autovacuum": "off"}, second=second) as server:
+            server.pg("pgbench", "-iq", f"-s{scale}", server.uri())
+            measures = backup_pair(server, "full", "full backup")
+            for what, rows in CHANGES.items():
+                changed = rows.format(scale=scale)
+                server.sql(f"UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE {changed}")
+                server.sql("VACUUM")
+                measures += backup_pair(server, "incr", f"incremental after {what}")
+            return measures + restore_pair(server)
+
+
 def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
     """All of it; nothing without root, since pgBackRest is called as the servers' user."""
     if shutil.which("pgbackrest") is None or subprocess.getoutput("id -u") != "0":
@@ -157,6 +238,7 @@ def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
         taken,
         by_us,
         *large_backups(rounds),
+        *block_increments(),
         restoring,
         restoring_too,
         ratio("restore, pgstead to by hand", restoring_too, restoring, 1.1),

@@ -175,6 +175,18 @@ def _show(found: Backups, console: Console) -> None:
     if found.failed:
         console.print(f"  the last backup failed: {found.failed}", style="red")
     _show_verified(found, console)
+    if found.next_backup:
+        console.print(f"  {_upcoming(found.next_kind, found.next_backup, found.next_check)}")
+
+
+def _upcoming(kind: str, backup_at: float, check_at: float | None) -> str:
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
+
+    def when(moment: float) -> str:
+        return "now" if moment <= time.time() else f"on {shown(moment)}"
+
+    check = f", and the next restore test {when(check_at)}" if check_at else ""
+    return f"the next backup ({kind}) is due {when(backup_at)}{check}"
 
 
 def _show_snapshots(found: Snapshots, console: Console) -> None:

@@ -99,18 +99,23 @@ class Backups:
 
     `in_user_data` is only accepted, for programs that give it: `Context.in_user_data` decides.
     `second_place` is the stack's folder in the second repository, if it has one.
+    A stack `has_new_defaults` unless an earlier release has set its backups up.
     """
 
     settings: Backup
     place: str
     in_user_data: bool = False
     second_place: str = ""
+    has_new_defaults: bool = False
 
     def of_each_repository(self) -> dict[str, Backups]:
         """The settings and the place of each repository, by its name."""
         places = {FIRST: self.place, SECOND: self.second_place}
         each = self.settings.of_each_repository()
-        return {name: Backups(settings, places[name]) for name, settings in each.items()}
+        return {
+            name: Backups(settings, places[name], has_new_defaults=self.has_new_defaults)
+            for name, settings in each.items()
+        }
 
 
 class Materials(Protocol):

@@ -55,7 +55,7 @@ platform:
   #start_at_boot: true
 
 # backups, and restores to any moment; `pgstead doctor --fix` installs what they need
-#backup: {}
+#backup: {at: "02:00", time_zone: UTC}
 
 # where alerts go
 #alerts: {command: "mail -s pgstead dba@example.org"}
@@ -87,7 +87,7 @@ platform:
   #folder: /var/lib/pgstead
 
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
-#backup: {repository: {folder: /srv/backups}}
+#backup: {repository: {folder: /srv/backups}, at: "02:00", time_zone: UTC}
 
 # where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
@@ -132,7 +132,7 @@ platform:
   admin: {user: admin}
 
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
-#backup: {repository: {folder: /srv/backups}}
+#backup: {repository: {folder: /srv/backups}, at: "02:00", time_zone: UTC}
 
 # where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
@@ -176,7 +176,7 @@ platform:
   admin: {user: admin}
 
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
-#backup: {repository: {folder: /srv/backups}}
+#backup: {repository: {folder: /srv/backups}, at: "02:00", time_zone: UTC}
 
 # where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}

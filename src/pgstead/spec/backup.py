@@ -23,10 +23,12 @@ from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.common.urls import parse_url
 from pgstead.spec import models, scalars
 from pgstead.spec.models import Duration, Host, Line, Location, Model, Port, Problems, Secret, Text
+from pgstead.spec.time_zones import TimeZone
 from pgstead.timings import table
 
 MINUTE, DAY = 60, 24 * 3600
 SSH_PORT = 22
+NIGHT = "02:00"
 
 
 def seconds(duration: str) -> int:
@@ -57,6 +59,18 @@ def _pause_or_never(value: Any, check: ValidatorFunctionWrapHandler) -> Any:
 
 
 PauseOrNever = Annotated[Pause | Literal[False], WrapValidator(_pause_or_never)]
+
+
+def _time_or_any(value: Any, check: ValidatorFunctionWrapHandler) -> Any:
+    if isinstance(value, str) and re.fullmatch(r"([01]?[0-9]|2[0-3]):[0-5][0-9]", value):
+        return check(value)
+    if (scalars.resolve(value) if isinstance(value, str) else value) is False:
+        return False
+    # A program that writes YAML 1.1 reads 14:30 as a number to the base of 60.
+    raise ValueError('must be a time of day from "00:00" to "23:59", or false')
+
+
+TimeOrAny = Annotated[Line | Literal[False], WrapValidator(_time_or_any)]
 
 
 def _server(endpoint: str) -> SplitResult:
@@ -261,6 +275,7 @@ class SecondRepository(Model):
     verify: PauseOrNever | None = Field(
         None, description="As `backup.verify`, which is the default."
     )
+    at: TimeOrAny | None = Field(None, description="As `backup.at`, which is the default.")
 
 
 class Backup(Model):
@@ -295,6 +310,28 @@ class Backup(Model):
     second: SecondRepository | None = Field(
         None, description="A second repository. Either one alone restores everything."
     )
+    at: TimeOrAny | None = Field(
+        None,
+        description="The time of day at which backups begin, followed by the restore test; false"
+        f" for any time. New stacks have {NIGHT} by default.",
+    )
+    time_zone: TimeZone | None = Field(
+        None, description="The time zone of `at`, e.g. Europe/Berlin. By default the machine's."
+    )
+    block_increments: bool | None = Field(
+        None,
+        description="Whether incremental backups store only the changed parts of files. Needs"
+        " pgBackRest 2.51 or newer, also to restore. New stacks have them by default from"
+        " PostgreSQL 17 on.",
+    )
+
+    def time_of_day(self, *, is_new: bool) -> int | None:
+        """`at` in seconds after midnight. By default only a new stack or a `time_zone` has one."""
+        at = NIGHT if self.at is None and (is_new or self.time_zone) else self.at
+        if not at:
+            return None
+        hours, minutes = map(int, at.split(":"))
+        return (hours * 60 + minutes) * MINUTE
 
     def of_each_repository(self) -> dict[str, Backup]:
         """The settings that hold for each repository, by its name: `first`, and maybe `second`."""

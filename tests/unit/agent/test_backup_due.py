@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
+from datetime import datetime
 from itertools import pairwise
+from zoneinfo import ZoneInfo
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,11 +20,14 @@ from pgstead.agent.backups.due import (
     backup_due,
     check_due,
     expiry_due,
+    next_backup,
     next_turn,
     retry_pause,
     was_restored,
 )
+from pgstead.agent.backups.time_of_day import TimeOfDay
 from pgstead.agent.backups.timelines import TakenBackup, Timeline
+from pgstead.spec.time_zones import rule_of
 
 HOUR, DAY = 3600, 86400
 START = 1_800_000_000
@@ -125,3 +132,99 @@ def test_a_restore_asks_for_a_backup_and_a_failover_does_not() -> None:
     newest = replace(taken("full", START), timeline=2)
     assert not was_restored(newest, [Timeline(2, 0, abandons=True), Timeline(3, 0)])
     assert was_restored(newest, [Timeline(3, 0, abandons=True), Timeline(4, 0)])
+
+
+# -- with a time of day
+
+BERLIN = ZoneInfo("Europe/Berlin")
+NIGHT = TimeOfDay(2 * HOUR + 1800, rule_of("Europe/Berlin"))
+
+
+def moment(text: str) -> float:
+    return datetime.fromisoformat(text).replace(tzinfo=BERLIN).timestamp()
+
+
+def timed(
+    begin: str, days: int, *, down: Callable[[str], bool] = lambda _: False, **periods: float
+) -> list[str]:
+    """The day, time and kind of all work, which takes 20 minutes. No look is made while `down`."""
+    seen = replace(Situation(0, (), 7 * DAY, DAY, 7 * DAY, time_of_day=NIGHT), **periods)
+    done, now = [], moment(begin)
+    while now < moment(begin) + days * DAY:
+        seen, clock = replace(seen, now=now), f"{datetime.fromtimestamp(now, BERLIN):%d %H:%M}"
+        due = backup_due(seen)
+        if down(clock) or not (due or check_due(seen)):
+            now += 600
+            continue
+        now += 1200
+        done.append(f"{clock} {due[0] if due else 'test'}")
+        if due:
+            seen = replace(seen, taken=(*seen.taken, taken(due[0], now)))
+        else:
+            seen = replace(seen, checked=now)
+    return done
+
+
+def test_the_first_backup_and_test_come_at_once_and_all_others_at_their_time() -> None:
+    done = timed("2027-01-04 14:00", 22)
+    assert done[:2] == ["04 14:00 full", "04 14:20 test"]
+    assert done[2:] == [
+        f"{day:02} {work}"
+        for day in range(5, 27)
+        for work in (("02:30 full", "02:50 test") if day % 7 == 4 else ("02:30 incr",))
+    ]
+
+
+def test_each_night_has_one_backup_when_the_clocks_change() -> None:
+    assert timed("2027-03-26 14:00", 3)[2:] == ["27 02:30 incr", "28 03:30 incr", "29 02:30 incr"]
+    assert timed("2027-10-29 14:00", 3)[2:] == ["30 02:30 incr", "31 02:30 incr", "01 02:30 incr"]
+
+
+def test_after_a_missed_window_only_an_incremental_backup_comes_in_the_daytime() -> None:
+    done = timed("2027-01-04 14:00", 8, down=lambda clock: "11 00:00" <= clock < "11 10:00")
+    assert done[-4:] == ["10 02:30 incr", "11 10:00 incr", "12 02:30 full", "12 02:50 test"]
+
+
+def test_a_machine_that_is_off_every_night_still_has_full_backups_and_tests() -> None:
+    done = timed("2027-01-04 14:00", 10, down=lambda clock: not "09:00" <= clock[3:] < "18:00")
+    assert done[-3:] == ["13 09:00 full", "13 09:20 test", "14 13:20 incr"]
+
+
+def test_a_period_below_a_day_begins_anew_each_night() -> None:
+    done = timed("2027-01-04 14:00", 3, incremental=12 * HOUR, verify=0)
+    assert [one[3:8] for one in done[2:]] == ["14:40", "02:30", "14:50", "02:30"]
+
+
+def test_a_full_backup_that_keeps_failing_is_not_tried_in_the_daytime() -> None:
+    seen = replace(after(0), taken=(taken("full", moment("2027-01-04 02:50")),), time_of_day=NIGHT)
+
+    def retry(at: str) -> tuple[str, str] | None:
+        failed = FailedBackup(moment(at) - HOUR, "no room", "full")
+        return backup_due(replace(seen, now=moment(at), failed=failed))
+
+    assert retry("2027-01-11 04:00") == ("full", "schedule")
+    assert retry("2027-01-11 11:00") == ("incr", "retry")
+    assert retry("2027-01-06 11:00") == ("full", "retry")  # somebody has asked for it
+
+
+@given(st.integers(0, 400 * DAY), st.integers(0, 9 * DAY), st.sampled_from([NIGHT, None]))
+def test_what_is_announced_is_due_then_and_not_before(
+    shift: int, age: int, time_of_day: TimeOfDay | None
+) -> None:
+    last = START + shift
+    backups = (taken("full", last - age), taken("incr", last))
+    seen = Situation(last + 1, backups, 7 * DAY, DAY, time_of_day=time_of_day)
+    kind, at = next_backup(seen)
+    assert backup_due(replace(seen, now=at)) == (kind, "schedule")
+    assert at == seen.now or backup_due(replace(seen, now=at - 1)) is None
+    assert at < last + 1.2 * DAY, "the alert comes after two days"
+
+
+@pytest.mark.parametrize(
+    "name", ["UTC", "Europe/Dublin", "America/Santiago", "Asia/Kathmandu", "Australia/Lord_Howe"]
+)
+def test_a_rule_gives_the_times_of_the_time_zone_database(name: str) -> None:
+    for day in range(365):
+        now = START + day * DAY
+        opens = TimeOfDay(5 * HOUR, rule_of(name)).next_window(now, 1, now)
+        assert f"{datetime.fromtimestamp(opens, ZoneInfo(name)):%H:%M}" == "05:00"

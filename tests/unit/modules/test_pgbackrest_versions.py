@@ -12,6 +12,7 @@ from pgstead.agent.backups.server import Failure
 from pgstead.agent.backups.storage import open_storage, repository_options, signed_headers
 from pgstead.errors import SpecError
 from pgstead.machine import Software, binary
+from pgstead.modules.backups import versions
 from pgstead.modules.backups.bucket import curl_files
 from pgstead.modules.backups.pgbackrest import (
     CONFIGURATION,
@@ -102,3 +103,12 @@ def test_an_instance_role_is_for_postgresql_on_hosts() -> None:
         software("local", role)
     with pytest.raises(SpecError, match="etcd cannot be stored with an instance role"):
         list(curl_files(backup.S3.model_validate(role), "/s3", owner="etcd"))
+
+
+def test_by_default_only_what_no_old_pgbackrest_could_restore_has_block_increments() -> None:
+    assert versions.blocks_from(Backup(), is_new=True) == 17
+    assert not versions.blocks_from(Backup(), is_new=False)
+    assert not versions.blocks_from(Backup(block_increments=False), is_new=True)
+    asked = Backup(block_increments=True)
+    assert versions.blocks_from(asked, is_new=False) == 1
+    assert versions.needs(asked, "15") == [versions.BLOCKS]

@@ -18,7 +18,7 @@ from pgstead import agent
 from pgstead.machine import Machine
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.modules.agent.upkeep import FORMER_SERVICES
-from pgstead.modules.backups.pgbackrest import OWN_VERBS, SOURCE
+from pgstead.modules.backups.pgbackrest import CHECKS, OWN_VERBS, SOURCE
 from pgstead.modules.build import Blueprint
 from pgstead.modules.patroni_server.machine import HOOKS
 from pgstead.operations.session import open_session
@@ -132,8 +132,10 @@ def test_the_first_boot_unpacks_every_program_before_it_starts_any(
 
 
 def test_the_backup_program_has_all_that_a_machine_calls_by_itself() -> None:
-    text = agent.joined(SOURCE, verbs=(*OWN_VERBS, "relay"))
+    text = agent.joined(SOURCE, verbs=(*OWN_VERBS, "relay"), never=CHECKS)
     assert not undefined_names(text)
+    assert "pgstead.agent.backups.time_of_day" in joined_files(text)
+    assert "next_turn" not in text
     script = (Path(agent.__file__).parent / "backups/pgbackrest.sh.j2").read_text()
     code = re.sub(r"(?m)^\s*#.*", "", script)
     called = {*re.findall(r"\b(?:program|hand_over) (\w+)", code)}

@@ -212,3 +212,12 @@ def test_its_watchdog_is_warned_about_and_the_advice_restarts_nothing(file: Path
         assert "healthy leader" not in "".join(session.warnings)
     assert {change.action for change in changes} == {Action.NONE, Action.UPDATE}
     assert not [change.address for change in changes if change.exclusive]
+
+
+@pytest.mark.parametrize("file", ["release-0.3.0", "release-0.4.0"], indirect=True)
+def test_its_backups_get_neither_a_time_of_day_nor_block_increments(file: Path) -> None:
+    with open_session(file) as session:
+        files = session.machine("postgres-1").software.files
+    (settings,) = (one.content for one in files if one.path.endswith("/backups.json"))
+    assert '"at"' not in settings
+    assert "blocks_from" not in settings

@@ -9,6 +9,7 @@ import pytest
 
 from pgstead.errors import SpecError
 from pgstead.spec import Stack, from_tree, loads
+from pgstead.spec.backup import Backup
 from pgstead.spec.writer import renamed
 
 
@@ -105,6 +106,50 @@ def test_host_keys_are_taken_from_a_scan_or_from_their_files() -> None:
 def test_an_sftp_server_that_cannot_work_is_refused(key: str, value: str, words: str) -> None:
     with pytest.raises(SpecError, match=rf"backup\.repository\.sftp\.{key}: .*{words}"):
         with_sftp(**{key: value})
+
+
+def timed(keys: str) -> Backup:
+    cluster = "cluster: {postgres: {members: 1}}"
+    text = f"name: shop\nplatform: {{kind: local}}\n{cluster}\nbackup: {{{keys}}}\n"
+    backup = loads(text, folder=Path("/nowhere")).backup
+    assert backup is not None
+    return backup
+
+
+@pytest.mark.parametrize(
+    ("keys", "of_new", "of_running"),
+    [
+        ("", 7200, None),
+        ("at: 14:30", 52200, 52200),
+        ("at: 0:00", 0, 0),
+        ("at: false", None, None),
+        ("time_zone: Asia/Tokyo", 7200, 7200),
+    ],
+)
+def test_only_a_new_stack_has_a_time_of_day_by_default(
+    keys: str, of_new: int | None, of_running: int | None
+) -> None:
+    backup = timed(keys)
+    assert backup.time_of_day(is_new=True) == of_new
+    assert backup.time_of_day(is_new=False) == of_running
+
+
+@pytest.mark.parametrize(
+    ("keys", "words"),
+    [
+        *((f"at: {one}", "backup.at: must be a time") for one in ("24:00", "870", "true", "2am")),
+        ("time_zone: Berlin", "did you mean Europe/Berlin?"),
+        ("time_zone: Europe/Berln", "did you mean Europe/Berlin?"),
+        *(
+            (f"time_zone: {one}", "backup.time_zone: must be the name")
+            for one in ("localtime", "Europe", "/etc/localtime", "Europe/../UTC", "'+02:00'")
+        ),
+    ],
+)
+def test_a_time_or_a_zone_that_does_not_exist_is_refused(keys: str, words: str) -> None:
+    with pytest.raises(SpecError) as caught:
+        timed(keys)
+    assert words in caught.value.message
 
 
 def with_second(**second: Any) -> Stack:

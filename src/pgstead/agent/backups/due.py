@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import inf
 
+from pgstead.agent.backups.time_of_day import WINDOW, TimeOfDay
 from pgstead.agent.backups.timelines import TakenBackup, Timeline
 
 _HOUR, _DAY = 3600.0, 24 * 3600.0
@@ -34,6 +36,7 @@ class Situation:
     `owed` is the first of `OWED` that holds, and `repeats` counts the last backups in a row that
     were taken for that reason. `checked` is the time of the last check's result, `check_began` that
     of the last try. 0 is never. Unless `check_ok`, that result leaves the backup in doubt.
+    Without a `time_of_day`, each period counts from the end of the last backup or check.
     """
 
     now: float
@@ -48,6 +51,7 @@ class Situation:
     check_ok: bool = True
     check_began: float = 0
     failed_expiry: FailedBackup | None = None
+    time_of_day: TimeOfDay | None = None
 
 
 @dataclass(frozen=True)
@@ -67,19 +71,56 @@ def backup_due(seen: Situation) -> tuple[str, str] | None:
     """The kind of backup to take now and the reason, if any."""
     if seen.failed and seen.now < seen.failed.at + retry_pause(seen.failed):
         return None
-    # Should a backup not end its reason, the next ones come less and less often.
-    pause = min(_doubled(60, seen.repeats), seen.incremental) if seen.repeats else 0
-    since = seen.now - max((one.end for one in seen.taken), default=0)
-    owed = seen.owed if since >= pause else ""
+    owed = seen.owed if seen.now >= _owed_at(seen) else ""
     if owed == "gap":
         return "full", owed
-    if seen.now - _last_full(seen) >= seen.full:
+    if seen.now >= _full_at(seen):
         return "full", owed or "schedule"
     if seen.failed:
-        return seen.failed.kind, owed or "retry"
-    if owed or since >= seen.incremental:
+        # A full backup that is about to be due anyway waits for its time of day.
+        waits = seen.time_of_day and _DAY <= seen.full <= seen.now - _last_full(seen) + _DAY
+        return "incr" if waits else seen.failed.kind, owed or "retry"
+    if owed or seen.now >= _incremental_at(seen):
         return "incr", owed or "schedule"
     return None
+
+
+def next_backup(seen: Situation) -> tuple[str, float]:
+    """The kind of the next backup, and when it is due: `now`, if it is already."""
+    at = min(_full_at(seen), _incremental_at(seen), _owed_at(seen))
+    at = max(seen.now, seen.failed.at + retry_pause(seen.failed) if seen.failed else at)
+    kind, _ = backup_due(replace(seen, now=at)) or ("incr", "")
+    return kind, at
+
+
+def _owed_at(seen: Situation) -> float:
+    """Should a backup not end its reason, the next ones come less and less often."""
+    pause = min(_doubled(60, seen.repeats), seen.incremental) if seen.repeats else 0
+    return _last_backup(seen) + pause if seen.owed else inf
+
+
+def _full_at(seen: Situation) -> float:
+    return _due_at(seen, _last_full(seen), seen.full, patience=_DAY)
+
+
+def _incremental_at(seen: Situation) -> float:
+    """One also stands in for a full backup that has missed its window."""
+    return _due_at(seen, _last_backup(seen), min(seen.incremental, seen.full), patience=0)
+
+
+def _due_at(seen: Situation, last: float, period: float, *, patience: float) -> float:
+    """When work is due that ended `last`.
+
+    It is due in its window. If it misses that, it waits `patience` seconds for another one, and
+    then takes any hour. A period below a day runs its course, and begins anew with each window.
+    """
+    if seen.time_of_day is None:
+        return last + period
+    days = int(period // _DAY)
+    latest = last + period + (WINDOW + patience if days else 0)
+    if seen.now >= latest:
+        return latest
+    return min(latest, seen.time_of_day.next_window(last, max(days, 1), seen.now))
 
 
 def retry_pause(failed: FailedBackup) -> float:
@@ -97,11 +138,18 @@ def check_due(seen: Situation) -> bool:
     """Whether to restore the newest backup now, as a test."""
     if not seen.verify or not seen.taken or seen.owed in ("gap", "restore") or backup_due(seen):
         return False
-    if seen.checked < seen.check_began > seen.now - min(_HOUR, seen.verify):
-        return False  # the last try gave no result
-    if seen.check_ok:
-        return seen.now - seen.checked >= seen.verify
-    return seen.now - seen.checked >= min(_DAY, seen.verify) or _last_full(seen) > seen.checked
+    return seen.now >= next_check(seen)
+
+
+def next_check(seen: Situation) -> float:
+    """When the next check is due: `now`, if it is already. It waits for a backup that is due."""
+    earliest = seen.now
+    if seen.checked < seen.check_began:  # the last try gave no result
+        earliest = max(earliest, seen.check_began + min(_HOUR, seen.verify))
+    if not seen.check_ok and _last_full(seen) > seen.checked:
+        return earliest
+    period = seen.verify if seen.check_ok else min(_DAY, seen.verify)
+    return max(earliest, _due_at(replace(seen, now=earliest), seen.checked, period, patience=_DAY))
 
 
 def next_turn(
@@ -122,8 +170,12 @@ def was_restored(newest: TakenBackup, timelines: Sequence[Timeline]) -> bool:
     return any(one.abandons and one.number > newest.timeline for one in timelines)
 
 
+def _last_backup(seen: Situation) -> float:
+    return max((one.end for one in seen.taken), default=0)
+
+
 def _last_full(seen: Situation) -> float:
-    return max((one.end for one in seen.taken if one.kind == "full"), default=float("-inf"))
+    return max((one.end for one in seen.taken if one.kind == "full"), default=-inf)
 
 
 def _doubled(first: float, count: int) -> float:

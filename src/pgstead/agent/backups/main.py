@@ -39,11 +39,10 @@ from pgstead.agent.backups.replacement import (
 )
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE
-from pgstead.agent.backups.schedule import look_at_schedule
+from pgstead.agent.backups.schedule import backups_state, look_at_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server
 from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
 from pgstead.agent.backups.storage import repository_options
-from pgstead.agent.backups.survey import backups_state
 from pgstead.agent.backups.take import expire, record_check, take_backup, verify_backup
 from pgstead.agent.backups.turns import fit_standbys
 from pgstead.agent.common.files import read_text

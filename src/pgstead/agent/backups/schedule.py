@@ -20,9 +20,18 @@ from pgstead.agent.backups.due import (
     backup_due,
     check_due,
     expiry_due,
+    next_backup,
+    next_check,
     was_restored,
 )
-from pgstead.agent.backups.listing import ROUTINE, THOROUGH, read_note, write_note
+from pgstead.agent.backups.listing import (
+    GLANCE,
+    INFO_SECONDS,
+    ROUTINE,
+    THOROUGH,
+    read_note,
+    write_note,
+)
 from pgstead.agent.backups.records import (
     adopt_records,
     is_clean,
@@ -32,7 +41,8 @@ from pgstead.agent.backups.records import (
 )
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.survey import Survey, survey
-from pgstead.agent.backups.take import record_failed_backup
+from pgstead.agent.backups.take import has_doubtful_base, record_failed_backup
+from pgstead.agent.backups.time_of_day import TimeOfDay
 from pgstead.agent.backups.timelines import Stanza, is_cut_off
 from pgstead.agent.backups.turns import (
     CHECK_COPY,
@@ -112,6 +122,22 @@ def look_at_schedule(
     return look
 
 
+def backups_state(
+    server: Server, *, thorough: bool = False, seconds: float = INFO_SECONDS
+) -> Survey:
+    """How the backups are. Unless `thorough`, most of the archive is as it was listed before."""
+    found = survey(server, THOROUGH if thorough else GLANCE, seconds)
+    if found.stanza is None or not server.incremental:
+        return found
+    own = (line.number for line in found.listing.timelines if not line.stray)
+    seen = _situation(server, found, found.stanza, max(own, default=1))
+    kind, at = next_backup(seen)
+    kind = "full" if has_doubtful_base(server, found.stanza) else kind
+    check = next_check(seen) if server.verify else None
+    upcoming = {"next_kind": kind, "next_backup": at, "next_check": check}
+    return replace(found, upcoming=upcoming)
+
+
 def _follow_jobs(server: Server, running: Mapping[str, Any], ended: Mapping[str, Any]) -> None:
     """Record what a job could not record itself: that it was killed, or that it hangs."""
     if (job := ended.get("backup")) and job["code"] != 0:
@@ -158,13 +184,13 @@ def _look_once(server: Server, running: Mapping[str, Any], member: str, peers: P
     server.forget("summary.json", "turn.json")
     if server.age("unavailable") is None:  # any gap is now one that the leader sees
         server.forget("hole")
-    if "verify" not in running and accept_turn(server, member, peers):
+    if server.verify and "verify" not in running and accept_turn(server, member, peers):
         return Look(server.pause, said=_CHECKING, verb="verify", request={"last": False})
     return Look(server.pause)
 
 
 def _due_on_leader(server: Server, running: Mapping[str, Any], peers: Peers, timeline: int) -> Look:
-    began, checking = time.time(), _is_checking(server, running)
+    began, checking = time.time(), bool(server.verify and _is_checking(server, running))
     found = survey(server, ROUTINE, _LISTING_SECONDS)
     if found.stanza and is_cut_off(found.stanza.taken, found.listing.timelines, timeline):
         server.touch("looked")
@@ -200,11 +226,12 @@ def _next_job(
     if due := backup_due(seen):
         said, request = f"taking a backup: {due[0]} ({due[1]})", {"kind": due[0], "reason": due[1]}
         return Look(server.pause, said=said, verb="backup", request=request)
-    if not check_due(seen):
-        server.forget("turn.json")
-    elif is_leaders_turn(server, peers, checking=checking) and "verify" not in running:
-        write_note(server, "check-began.json", {"at": time.time()})
-        return Look(server.pause, said=_CHECKING, verb="verify")
+    if server.verify:
+        if not check_due(seen):
+            server.forget("turn.json")
+        elif is_leaders_turn(server, peers, checking=checking) and "verify" not in running:
+            write_note(server, "check-began.json", {"at": time.time()})
+            return Look(server.pause, said=_CHECKING, verb="verify")
     if expiry_due(seen):
         return Look(server.pause, said="trying again to remove old backups", verb="expire")
     return Look(server.pause)
@@ -234,6 +261,7 @@ def _situation(server: Server, found: Survey, stanza: Stanza, timeline: int) -> 
         check_ok=check_ok and found.not_checked.get("intact", True),
         check_began=read_note(server, "check-began.json").get("at", 0),
         failed_expiry=_failure_in(found.expiry),
+        time_of_day=None if server.at is None else TimeOfDay(server.at, server.zone),
     )
 
 

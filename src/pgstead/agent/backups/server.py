@@ -43,6 +43,8 @@ class Server:
     `place` is the stack's folder in the repository, and `cluster` this server's below it. `kind` is
     `folder`, `s3` or `sftp`. `full`, `incremental` and `verify` are seconds; 0 is never. `queue` is
     in MiB. A new field needs a default: the file on a machine may be older than the program.
+    `at` and `zone` are the fields of `TimeOfDay`, if backups have one. They have block increments
+    from the major version `blocks_from` of PostgreSQL on; 0 is never.
     `api` is Patroni's URL, authority, certificate and key, in a cluster that has a second site.
     `pause` are the seconds between two looks of the schedule.
     `stanza_of` is set to read another cluster's backups, `job` while pgstead shows the progress.
@@ -81,6 +83,9 @@ class Server:
     """The running server's, in bytes. Only a check sets it, and leaves that much room."""
     repository: str = FIRST
     other: Mapping[str, Any] = field(default_factory=dict)
+    at: int | None = None
+    zone: str = ""
+    blocks_from: int = 0
 
     def repositories(self) -> list[Server]:
         """This server with each of the stack's repositories, the first one first."""

@@ -11,9 +11,7 @@ from typing import Any
 
 from pgstead.agent.backups.damaged_pages import DamagedFile, damaged_files
 from pgstead.agent.backups.listing import (
-    GLANCE,
     INFO_SECONDS,
-    THOROUGH,
     Effort,
     Listing,
     list_archive,
@@ -36,7 +34,8 @@ class Survey:
     `dropped` tells that this machine dropped WAL. `check`, `not_checked`, `failed` and `expiry` are
     records, the last two of failures. `schedule_idle` are the seconds since the schedule last
     looked, `backup_idle` those since a running backup last made progress. `refusal` is why the
-    repository did not take WAL last. It was `emptied` if it had backups, and has none.
+    repository did not take WAL last. It was `emptied` if it had backups, and has none. `upcoming`
+    is what the schedule does next, and only `schedule.backups_state` tells it.
     """
 
     waiting: int
@@ -55,13 +54,7 @@ class Survey:
     expiry: dict[str, Any] = field(default_factory=dict)
     refusal: str = ""
     emptied: bool = False
-
-
-def backups_state(
-    server: Server, *, thorough: bool = False, seconds: float = INFO_SECONDS
-) -> Survey:
-    """How the backups are. Unless `thorough`, most of the archive is as it was listed before."""
-    return survey(server, THOROUGH if thorough else GLANCE, seconds)
+    upcoming: dict[str, Any] | None = None
 
 
 def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Survey:

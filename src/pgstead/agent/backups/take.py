@@ -23,8 +23,10 @@ from pgstead.agent.backups.records import last_record, note_record, store_record
 from pgstead.agent.backups.repository import check_answers, prepare_stanza
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.survey import survey
+from pgstead.agent.backups.timelines import Stanza
 from pgstead.agent.backups.watch import with_time_left
 from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.pgdata import data_version
 from pgstead.agent.common.process import Child, Completed, end_process, reason_of, start_program
 from pgstead.agent.common.units import rough_span
 
@@ -45,7 +47,7 @@ def take_backup(server: Server, *, kind: str, reason: str = "") -> None:
     try:
         check_answers(server)
         prepare_stanza(server)
-        kind = "full" if _has_doubtful_base(server) else kind
+        kind = "full" if has_doubtful_base(server) else kind
         while not _backed_up(server, kind, reason):
             if reason:
                 return  # the other one may be all that was due
@@ -64,12 +66,12 @@ def take_backup(server: Server, *, kind: str, reason: str = "") -> None:
     expire(server)
 
 
-def _has_doubtful_base(server: Server) -> bool:
+def has_doubtful_base(server: Server, stanza: Stanza | None = None) -> bool:
     """Whether a restore has failed since the last full backup, whose files the next would need."""
     tested = last_record(server, None, "check")
     if not tested or tested["ok"]:
         return False
-    taken = read_stanza(server, server.patience).taken
+    taken = (stanza or read_stanza(server, server.patience)).taken
     return all(backup.end < tested["at"] for backup in taken if backup.kind == "full")
 
 
@@ -101,7 +103,8 @@ def _backed_up(server: Server, kind: str, reason: str) -> bool:
     """Run pgBackRest, and watch its progress. False if another one has the lock."""
     _rotate_logs(server)
     why = [f"--annotation=pgstead-reason={reason}"] if reason else []
-    words = server.backrest_words(f"--type={kind}", *_BACKUP_OPTIONS, *why, "backup")
+    blocks = ["--repo1-block"] if 0 < server.blocks_from <= data_version(server.data) else []
+    words = server.backrest_words(f"--type={kind}", *_BACKUP_OPTIONS, *blocks, *why, "backup")
     errors = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115
     with errors, with_fit_names(server) as source:
         process = start_program(words, source.environment(), stderr=errors, start_new_session=True)

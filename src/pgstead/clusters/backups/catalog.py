@@ -98,7 +98,8 @@ class Backups:
     says why the leader cannot read the repository, if a standby can. A cluster that `follows`
     another site takes no backups. `not_checked` is the last check, if it could not be made.
     `expiry_failed` says why old backups could not be removed, `refusal` why the repository takes no
-    WAL. It was `emptied` if it had backups, and has none.
+    WAL. It was `emptied` if it had backups, and has none. The next backup, of `next_kind`, is due
+    at `next_backup`, and the next check at `next_check`.
 
     Where the stack has two repositories, `repository` is `first` or `second`. If only the other one
     can be read, `error` says why.
@@ -125,6 +126,9 @@ class Backups:
     error: str = ""
     refusal: str = ""
     emptied: bool = False
+    next_backup: float | None = None
+    next_kind: str = ""
+    next_check: float | None = None
 
     @property
     def is_verified(self) -> bool:
@@ -246,7 +250,9 @@ def _look(session: StackView, target: Servers, repository: str, *, thorough: boo
             return None, error.message
         why = f"{machine}: {answer['error']}" if answer["error"] else ""
         found = backups_of(target.name, answer, queue)
-        return replace(found, follows=following, repository=repository), why
+        if following:
+            found = replace(found, follows=True, next_backup=None, next_kind="", next_check=None)
+        return replace(found, repository=repository), why
 
     following = follows(target)
     asked = _answers(ask, *_best_first(target))
@@ -297,7 +303,7 @@ def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:
         "holes": tuple(Hole(**one) for one in facts["holes"]),
         "damaged": tuple(DamagedFile(**one) for one in facts["damaged"]),
     }
-    return Backups(target, **facts | typed)
+    return Backups(target, **facts | typed, **answer.get("upcoming") or {})
 
 
 def _record_as(kind: type[Verified | NotChecked], record: Mapping[str, Any] | None) -> Any:

@@ -34,6 +34,9 @@ IMPORT_ROLES = "import-roles"
 BACKUP_PLACES = "backup-places"
 """What is remembered of repositories (`operations.backups.places`)."""
 
+BACKUP_DEFAULTS = "backup-defaults"
+"""Remembered if backups have a time of day and block increments by default."""
+
 _DIGEST_KEY = "digest-key"
 _SECRET_FIELDS = ("password", "key")
 _TRIED = "tried"
@@ -99,6 +102,11 @@ class StoredMaterials:
                 row = {**self._new_password(None), _GENERATION: generation}
                 self._rows.keep(f"password/{name}", row)
             return str(row["password"])
+
+    def has_password(self, name: str) -> bool:
+        """Whether the stack file gives one of that name, or one was generated."""
+        with self._guard:
+            return name in self._passwords or self._rows.find(f"password/{name}") is not None
 
     def authority(self, name: str, source: Authority | int = 1) -> Authority:
         """The user's own authority, or pgstead's, by name and generation.
@@ -320,7 +328,7 @@ class StoredMaterials:
         stays, since they outlive the stack file's `backup`.
         """
         with self._guard:
-            for name in (BACKUP_PLACES, IMPORT_SOURCE, IMPORT_ROLES):
+            for name in (BACKUP_PLACES, BACKUP_DEFAULTS, IMPORT_SOURCE, IMPORT_ROLES):
                 self._rows.ask(f"remembered/{name}")
             for name in (BACKUP_KEY, RECOVERY):
                 self._rows.ask(f"password/{name}")

@@ -41,6 +41,7 @@ from pgstead.render import render
 from pgstead.spec.backup import S3, Repository, Sftp, repository_key, seconds
 from pgstead.spec.machines import PackageSource
 from pgstead.spec.source import TreePath
+from pgstead.spec.time_zones import rule_of
 
 SCRIPT = f"{FOLDER}/pgbackrest"
 """The script's name contains "pgbackrest", which `pgbackrest check` wants in `archive_command`."""
@@ -112,6 +113,9 @@ SOURCE = "backups/main.py"
 OWN_VERBS = ("backup", "closed", "copy", "expire", "look", "missed", "ready", "strays")
 """Those that a machine calls by itself. User data has no room for the check of backups."""
 
+CHECKS = "server.verify"
+"""The program's condition for all that schedules that check."""
+
 
 def folder_for(repository: str, folder: str) -> str:
     """Where a machine has for that repository what it has in `folder` for the first one."""
@@ -172,7 +176,7 @@ def backup_software(
             ),
             passfile(PASSWORDS, server),
             _program_settings(server, repositories, checks=not context.in_user_data),
-            *installed_program(context, PROGRAM, SOURCE, verbs=verbs),
+            *installed_program(context, PROGRAM, SOURCE, verbs=verbs, never=CHECKS),
             _script(context, server, repositories),
         ),
     )
@@ -302,9 +306,13 @@ def _program_settings(server: Server, repositories: Mapping[str, Backups], *, ch
             "full": seconds(settings.full),
             "incremental": seconds(settings.incremental),
             "verify": seconds(settings.verify) if settings.verify and checks else 0,
+            **({"at": times[name]} if is_timed else {}),
         }
 
-    settings = repositories[FIRST].settings
+    settings, is_new = repositories[FIRST].settings, repositories[FIRST].has_new_defaults
+    times = {name: each.settings.time_of_day(is_new=is_new) for name, each in repositories.items()}
+    is_timed = any(time is not None for time in times.values())
+    blocks_from = versions.blocks_from(settings, is_new=is_new)
     values = {
         "data": path(server.data),
         "sockets": path(server.sockets),
@@ -319,6 +327,8 @@ def _program_settings(server: Server, repositories: Mapping[str, Backups], *, ch
         "queue": settings.queue,
         "processes": settings.processes or 0,
         **of_repository(FIRST),
+        **({"zone": rule_of(settings.time_zone)} if settings.time_zone else {}),
+        **({"blocks_from": blocks_from} if blocks_from else {}),
         **({"api": server.api} if server.api else {}),
     }
     if SECOND in repositories:

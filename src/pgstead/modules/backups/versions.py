@@ -59,6 +59,19 @@ ADDRESS = Need(
     "an S3 server whose certificate has its address as an IP address only",
     "use one of the certificate's DNS names as `endpoint`",
 )
+BLOCKS = Need("2.51", "block increments", "leave out `block_increments`")
+"""They came with 2.46, and each release up to 2.51 corrected how they are restored or verified."""
+
+
+def blocks_from(settings: Backup, *, is_new: bool) -> int:
+    """The first major version of PostgreSQL whose backups have block increments; 0 for none.
+
+    By default, a new stack has them where every pgBackRest that knows its PostgreSQL restores them.
+    So no host is too old for these backups: not one that joins later, nor one after a disaster.
+    """
+    if settings.block_increments is None and is_new:
+        return min(int(major) for major, one in FOR_POSTGRESQL.items() if BLOCKS.is_met_by(one))
+    return 1 if settings.block_increments else 0
 
 
 def needs(settings: Backup, major: str | None) -> list[Need]:
@@ -69,4 +82,6 @@ def needs(settings: Backup, major: str | None) -> list[Need]:
         found.append(SFTP)
     if any(each.s3 and "." in each.s3.bucket for each in repositories):
         found.append(DOTS)
+    if settings.block_increments:
+        found.append(BLOCKS)
     return sorted(found, key=lambda one: numbers(one.release), reverse=True)

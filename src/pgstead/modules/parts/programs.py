@@ -17,15 +17,16 @@ def installed_program(
     service: str | None = None,
     alone: bool = False,
     verbs: tuple[str, ...] | None = None,
+    never: str = "",
 ) -> tuple[File, ...]:
     """The files with which `place` imports those files of `agent/` and runs the last.
 
     `service` is reloaded for another version. A program that is `alone` in its folder gets only the
     part of the package that it imports. User data has no room for a package: there the program is
-    one file, with only those `verbs`.
+    one file, with only those `verbs`, and without what depends on the condition `never`.
     """
     if context.in_user_data:
-        text = agent.joined(*names, verbs=verbs, inherits=context.is_current)
+        text = agent.joined(*names, verbs=verbs, inherits=context.is_current, never=never)
         return (_program(place, text, service),)
     content = agent.package(names[-1] if alone else None)
     launcher = _program(place, agent.launcher(content, *names), service)

@@ -18,7 +18,7 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.groups import Groups, group
 from pgstead.clusters.postgres import spared
 from pgstead.engine.resource import Present, Unknown
-from pgstead.engine.secrets.materials import RECOVERY, StoredMaterials
+from pgstead.engine.secrets.materials import BACKUP_DEFAULTS, BACKUP_KEY, RECOVERY, StoredMaterials
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.lock import check_held, is_free, lock
 from pgstead.engine.state.store import State
@@ -213,7 +213,16 @@ class Session:
             raise self.stack.source.error(("backup", "repository"), words)
         place = f"{repository.path}/{own}" if repository else str(self.local_platform.backups)
         second = f"{settings.second.repository.path}/{own}" if settings.second else ""
-        return Backups(settings, place, second_place=second)
+        is_new = self._has_new_backup_defaults()
+        return Backups(settings, place, second_place=second, has_new_defaults=is_new)
+
+    def _has_new_backup_defaults(self) -> bool:
+        """Backups that an earlier release has set up keep that release's defaults."""
+        if self.materials.recall(BACKUP_DEFAULTS) is None:
+            if self.materials.has_password(BACKUP_KEY) and self.state.recorded():
+                return False
+            self.materials.remember(BACKUP_DEFAULTS, "0.5")
+        return True
 
     def read(self, machine: str, path: str) -> str | None:
         """The content of a file on a machine, if it can be read."""
