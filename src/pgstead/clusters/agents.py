@@ -98,6 +98,14 @@ def read_keys(client: EtcdClient, scope: PatroniScope, prefix: str) -> dict[str,
     return first_answer(ask, {str(place): place for place in client.endpoints})
 
 
+def know_member_holds(client: EtcdClient, scope: PatroniScope) -> bool:
+    """False if an agent of an earlier release runs, which reads only the whole cluster's hold."""
+    with suppress(ValueError, TypeError):
+        presences = (read_keys(client, scope, PRESENCE_KEYS) or {}).values()
+        return all("held" in json.loads(presence) for presence in presences)
+    return False
+
+
 def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
     """None if etcd does not answer."""
     keys = read_keys(client, scope, AGENT_KEYS)

@@ -159,6 +159,9 @@ def after_draining(scope: PatroniScope, name: str, step: Step) -> Step:
         with drained(scope, name):
             step.run()
 
-    # On a shared host, a service's name has a prefix.
-    stops = (step.stops or "").endswith(tuple(POSTGRESQL))
-    return replace(step, run=run) if stops else step
+    return replace(step, run=run) if stops_postgresql(step) else step
+
+
+def stops_postgresql(step: Step) -> bool:
+    """On a shared host, a service's name has a prefix."""
+    return (step.stops or "").endswith(tuple(POSTGRESQL))

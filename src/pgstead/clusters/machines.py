@@ -11,6 +11,7 @@ from pgstead.clusters import balancer, recorded_members, work
 from pgstead.clusters.backups import full_wal
 from pgstead.clusters.balancer_drain import BalancerDrain, leaving_early
 from pgstead.clusters.decisions import wait_until_decided
+from pgstead.clusters.drain import stops_postgresql
 from pgstead.clusters.etcd import member as etcd_member
 from pgstead.clusters.groups import DataFolder, Groups, Previous, group, never
 from pgstead.clusters.health import troubles
@@ -183,11 +184,12 @@ class MachineProvider:
 
         After a stop of the whole machine, that is when `pauses` is closed.
         """
-        # On a shared host, a service's name has a prefix.
-        if not (step.stops or "").endswith(tuple(POSTGRESQL)):
+        if not stops_postgresql(step):
             return step
 
         def stop() -> None:
+            if isinstance(member := self.groups.machines[name].membership, PatroniMember):
+                self.patroni.confirm_leader(member.scope, member.name)  # a checkpoint can be long
             if served := self._served_by(name):
                 pauses.enter_context(Pause(served)).begin_after_transactions()
             step.run()

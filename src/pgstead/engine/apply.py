@@ -10,6 +10,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from graphlib import TopologicalSorter
 from itertools import pairwise
@@ -17,7 +18,7 @@ from typing import Protocol, runtime_checkable
 
 from pgstead.engine import lost
 from pgstead.engine.background import BackgroundWork
-from pgstead.engine.plan import Action, Change, Phase, Plan
+from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.engine.resource import (
     Data,
     Observed,
@@ -90,6 +91,8 @@ class Run:
     """A running apply: what does the work, records it and shows it.
 
     `leaders` gives the addresses of the machines that lead now: they are restarted last.
+    `hold` gets a change's address, and what it holds from now on (`Step.holds`). Each change works
+    within `locked`, and each long step within `unlocked`.
     """
 
     providers: Mapping[str, Provider]
@@ -99,6 +102,9 @@ class Run:
     still_held: Callable[[], None] = lambda: None
     stop: threading.Event = field(default_factory=threading.Event)
     leaders: Callable[[], Collection[str]] = tuple
+    hold: Callable[[str, tuple[str, ...]], None] = lambda _address, _holds: None
+    locked: Callable[[], AbstractContextManager[None]] = nullcontext
+    unlocked: Callable[[], AbstractContextManager[None]] = nullcontext
 
 
 def apply(plan: Plan, run: Run) -> None:
@@ -288,13 +294,16 @@ def _change(change: Change, run: Run, work: Callable[[Change, Run], None]) -> No
         raise _interrupted()
     run.progress.change_started(change)
     try:
-        work(change, run)
+        with run.locked():
+            work(change, run)
     except PgsteadError as error:
         run.stop.set()
         if not hasattr(error, "__notes__"):  # a step may work for more than its resource
             error.add_note(change.address)
         run.progress.change_ended(change, error)
         raise
+    finally:
+        run.hold(change.address, ())
     run.progress.change_ended(change, None)
 
 
@@ -374,9 +383,11 @@ def _step(change: Change, step: Step, run: Run) -> None:
         raise _interrupted()
     run.still_held()
     run.progress.step_started(change, step.title)
+    own = (change.name,) if change.kind == MACHINE else ()
+    run.hold(change.address, own if step.holds is None else step.holds)
     number = run.journal.step_started(change.address, step.title)
     try:
-        with working(step.title):
+        with run.unlocked() if step.is_long else nullcontext(), working(step.title):
             step.run()
     except Exception as error:
         run.journal.step_ended(number, str(error) or type(error).__name__)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Protocol
 
@@ -113,17 +113,33 @@ class Step:
 
     `stops` is the service that it stops or restarts, or `EVERY_SERVICE` of its machine. `reloads`
     is the one that it tells to read its files again.
+
+    `holds` are the machines that agents and alerts leave alone meanwhile, or the `WHOLE_CLUSTER`.
+    None leaves that to whoever takes the step: an apply holds the machine that it changes.
+    A step that `is_long` lasts as long as a copy and writes nothing to the state, so the state's
+    lock is free for repairs meanwhile.
     """
 
     title: str
     run: Callable[[], None] = field(repr=False)
     stops: str | None = None
     reloads: str | None = None
+    holds: tuple[str, ...] | None = None
+    is_long: bool = False
 
 
 EVERY_SERVICE = "*"
 
+WHOLE_CLUSTER = ("*",)
+"""The hold of a step that stops, restarts or moves the leader or etcd: no fast failover."""
+
 Steps = Iterator[Step]
+
+
+def holding(holds: tuple[str, ...], steps: Steps) -> Steps:
+    """The steps, with that hold for those that name none."""
+    for step in steps:
+        yield replace(step, holds=holds) if step.holds is None else step
 
 
 class Data(StrEnum):

@@ -116,7 +116,8 @@ def _of_import(session: Session) -> tuple[str, ...]:
 
 
 def _hold_agents(session: Session) -> None:
-    """Keep them from replacing a leader that is being removed; on this computer they never do."""
+    """Keep sentinels and agents from replacing a leader that is being removed."""
+    session.closing.enter_context(session.holds.sentinels("destroy"))
     recorded = session.state.recorded().values()
     if session.stack.platform.kind != "local" and any(
         f"service:{AGENT}" in one.values for one in recorded

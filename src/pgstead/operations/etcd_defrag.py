@@ -44,7 +44,6 @@ def defrag(
         clusters = session.groups.etcd.values()
         if not clusters:
             raise SpecError(f"the stack {session.stack.name} has no etcd")
-        session.holds.hold_agents("etcd defrag")
         return stoppable(
             lambda: tuple(_one(session, cluster, say) for cluster in clusters),
             message="interrupted: some members may not be defragmented yet, or still have an alarm",
@@ -58,7 +57,8 @@ def _one(session: Session, cluster: EtcdCluster, say: Callable[[str], None]) -> 
     for step in free_space(cluster, session.materials.server_passwords):
         session.check_held()
         say(step.title)
-        step.run()
+        with session.holds.during("etcd defrag", step.holds or ()):
+            step.run()
     after = {holder.machine: holder for holder in observe(cluster)}
     freed = tuple(Freed(one, before[one].size, after[one].size, after[one].used) for one in before)
     return Defragmented(cluster.name, freed)

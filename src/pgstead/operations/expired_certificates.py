@@ -70,10 +70,11 @@ def replace_expired(session: Session, plan: Plan, journal: Journal) -> bool:
     # etcd is last: once it answers, Patroni's members must be able to ask each other who is ahead.
     etcd = [name for name in chosen if isinstance(session.machine(name).membership, EtcdMember)]
     others = [name for name in chosen if name not in etcd]
-    install(others)
-    _await_valid(session, [name for name in others if name in valid])
-    install(etcd)
-    _await_valid(session, chosen)
+    with session.holds.during("up"):
+        install(others)
+        _await_valid(session, [name for name in others if name in valid])
+        install(etcd)
+        _await_valid(session, chosen)
     return True
 
 

@@ -93,7 +93,9 @@ def failover(
     """
     with open_session(file, command="failover") as session:
         session.use_running()
-        finish_restore(session, say)
+        if session.journal.replaying.exists():
+            with session.holds.during("failover"):
+                finish_restore(session, say)
         groups = session.groups_with_reach
         members = patroni_members(session)
         named = next((member for member in members if member.name == to), members[0])

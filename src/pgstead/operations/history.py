@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from pgstead.agent.common.units import counted
 from pgstead.engine.plan import Change
-from pgstead.engine.resource import Recorded, Step
+from pgstead.engine.resource import WHOLE_CLUSTER, Recorded, Step
 from pgstead.engine.state.history import ApplyEntry
 from pgstead.engine.state.store import State
 from pgstead.errors import Interrupted, NotReady, PgsteadError
@@ -81,8 +82,9 @@ def run_steps(
     hint: str,
     tell: Tell = nobody,
     summary: str = "",
+    holds: tuple[str, ...] = WHOLE_CLUSTER,
 ) -> None:
-    """Take these steps on a resource, with the agents held, and record them.
+    """Take these steps on a resource, and record them. `holds` is for steps that name no hold.
 
     On Ctrl-C `tell` is called at once, and `Interrupted` raised with the message and hint.
     `say` gets each step's title. `summary` is what the history says once they are done.
@@ -91,6 +93,7 @@ def run_steps(
     def work(journal: AppliedJournal) -> tuple[str, ...]:
         for step in steps:
             session.check_held()
+            session.holds.hold(command, resource, holds if step.holds is None else step.holds)
             say(step.title)
             number = journal.step_started(resource, step.title)
             with working(step.title):
@@ -98,10 +101,12 @@ def run_steps(
             journal.step_ended(number)
         return (resource,)
 
-    session.holds.hold_agents(command)
-    stoppable(
-        lambda: run_recorded(session, command, work, summary), message=message, hint=hint, tell=tell
-    )
+    try:
+        session.holds.hold(command, resource, holds)
+        recorded = partial(run_recorded, session, command, work, summary)
+        stoppable(recorded, message=message, hint=hint, tell=tell)
+    finally:
+        session.holds.hold(command, resource, ())
 
 
 def left_out(left: Mapping[str, str]) -> NotReady:

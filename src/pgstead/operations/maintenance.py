@@ -30,7 +30,7 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.virtual_ip import address_of, holds
 from pgstead.computer import boot_id
 from pgstead.engine.compare import make_plan
-from pgstead.engine.resource import Step, Steps
+from pgstead.engine.resource import WHOLE_CLUSTER, Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError
 from pgstead.membership import POOLER, LoadBalancer, PatroniMember
 from pgstead.operations.alerts import note_maintenance
@@ -165,6 +165,7 @@ def _run(
         message=f"interrupted: some machines on {host} may be running, others not",
         hint=f"run `{words}` again to continue",
         tell=tell,
+        holds=_on(session, host)[1],
     )
 
 
@@ -302,7 +303,9 @@ def _stop(
         for scope, member in _members(groups, tuple(layer)):
             yield from patroni_steps.make_rest(scope, member.name)  # the drain may have been long
         for name in layer:
-            yield Step(f"stop {name}", partial(stop_machine, session.platform, groups, name))
+            stop = partial(stop_machine, session.platform, groups, name)
+            is_etcd = any(name in cluster.members for cluster in groups.etcd.values())
+            yield Step(f"stop {name}", stop, holds=WHOLE_CLUSTER if is_etcd else None)
             if balancer and name == balancer.name:
                 yield Step(f"end the drain of {name}", balancer.end)
     draining.close()
@@ -367,7 +370,8 @@ def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:
 
     yield Step(f"reboot {host}", reboot)
     what = f"{host} to boot"
-    yield Step(f"wait for {what}", partial(_wait_answers, platform, host, what, is_back))
+    booted = partial(_wait_answers, platform, host, what, is_back)
+    yield Step(f"wait for {what}", booted, is_long=True)
 
 
 def _take_back(session: Session, platform: HasHosts, host: str, machines: tuple[str, ...]) -> Steps:

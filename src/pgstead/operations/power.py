@@ -7,10 +7,12 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from pgstead.clusters.etcd.stop import stop_machine
+from pgstead.clusters.etcd.stop import holds_of_stop, stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
+from pgstead.clusters.patroni.view import leader
 from pgstead.clusters.work import stop_cleanly
+from pgstead.engine.resource import WHOLE_CLUSTER
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -36,8 +38,10 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
-        session.holds.hold_agents("stop")
         groups = session.groups_with_reach
+        is_one = machine is not None and session.platform.has_servers
+        holds = holds_of_stop(groups, names[0]) if is_one else WHOLE_CLUSTER
+        session.closing.enter_context(session.holds.during("stop", holds))
         live = {each.name for each in session.live_machines if each.name in names}
         for scope in groups.patroni.values():
             if scope.members.keys() & live:
@@ -72,7 +76,9 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
         resting = session.resting
         names = tuple(name for name in _named(session, machine) if name not in resting)
         missing = missing_disks(session, names)
-        session.holds.hold_agents("start")
+        session.closing.enter_context(
+            session.holds.during("start", _holds_of_start(session, names))
+        )
         if missing:
             others = tuple(name for name in names if name not in missing)
             order = _layers(session, others)
@@ -80,6 +86,12 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
             refuse_missing(missing)
         _stoppable(lambda: started(session, names), names, tell)
         return names
+
+
+def _holds_of_start(session: Session, names: tuple[str, ...]) -> tuple[str, ...]:
+    """A stack that was stopped has no leader for a while, which is no reason for an alert."""
+    is_stopped = len(names) > 1 and not all(map(leader, session.live_groups.patroni.values()))
+    return WHOLE_CLUSTER if is_stopped else names
 
 
 def _stoppable(work: Callable[[], None], names: tuple[str, ...], tell: Tell) -> None:

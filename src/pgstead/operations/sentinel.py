@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from pgstead.agent.daemon.keys import HOLD_KEY
 from pgstead.agent.hosts.disks import quoted
 from pgstead.computer import require_linux
 from pgstead.engine.state.lock import holder_of, is_free, lock
@@ -72,13 +73,27 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
     def work() -> None:
         if not me:
             pause(threading.TIMEOUT_MAX)
-        hold = StateHold(session.state, FileHold(session.holds.sentinel_lock))
+        hold = StateHold(
+            session.state,
+            FileHold(session.holds.sentinel_lock),
+            _holds_cluster(session, found[0].scope),
+        )
         platform = ReconnectingPlatform(session.new_platform)
         patience = {"power_seconds": HOST_SECONDS} if _sees_hosts(session) else {}
         watch(found[0], platform, hold, Log(log_file(session)), me, **patience)
 
     with suppress(Interrupted), beside(session.file, me) if alerts else nullcontext():
         stoppable(work, message="the sentinel ends", hint="", tell=tell)
+
+
+def _holds_cluster(session: Session, name: str) -> Callable[[], bool]:
+    """Asks whether a command holds the whole cluster. Without an answer from etcd, it may."""
+    from pgstead.clusters.agents import etcd_of, read_keys  # noqa: PLC0415 - start-up time
+
+    groups = session.groups
+    scope = groups.patroni[name]
+    client = etcd_of(groups, scope)
+    return lambda: read_keys(client, scope, HOLD_KEY) != {}
 
 
 def _sees_hosts(session: Session) -> bool:
@@ -153,17 +168,21 @@ def _switch(platform: Platform) -> SwitchesHosts:
 
 @dataclass(frozen=True, slots=True)
 class StateHold:
-    """The stack's lock, which other hosts may hold, too, and the lock file next to the state."""
+    """The lock file next to the state, and for a command on another computer the stack's lock.
+
+    That lock counts only while the command `holds_cluster`, which it says in etcd.
+    """
 
     state: State
     file: FileHold
+    holds_cluster: Callable[[], bool] = lambda: True
 
     def holder(self) -> str:
         """Who is changing the stack; a drill counts only during its own steps."""
         return self.file.holder() or self._locked()
 
     def _locked(self) -> str:
-        if is_free(self.state):
+        if is_free(self.state) or not self.holds_cluster():
             return ""
         holder = holder_of(self.state)
         return "" if holder and holder.command == DRILL else str(holder or "another command")

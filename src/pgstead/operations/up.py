@@ -17,7 +17,7 @@ from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
 from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
-from pgstead.engine.plan import ETCD, MACHINE, Change, Phase, Plan
+from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
@@ -178,7 +178,9 @@ def _carried_out(
         refresh(made, session.state.record)
         _settled(session, made)
         return _result(session, made, ())
-    session.holds.hold_agents("up")
+    # A cluster that is being created has no leader yet to protect, and a new etcd does not know it.
+    if new_etcd or any(map(_creates_cluster, made.pending)):
+        session.holds.hold_agents("up")
     before = session.platform.kept()
     session.materials.mark_tried(passwords(session.machines))
     for cluster in made.renewed:
@@ -203,6 +205,10 @@ def _carried_out(
     aside = tuple(place for place in session.platform.kept() if place not in before)
     done = _result(session, made, changed)
     return replace(done, first_write_seconds=written, ready_seconds=ready, put_aside=aside)
+
+
+def _creates_cluster(change: Change) -> bool:
+    return change.kind == "patroni" and change.action is Action.CREATE
 
 
 def _with_internal_authority(
@@ -283,10 +289,17 @@ def _rounds(
         if replace_expired(session, made, journal):
             made = planning.make(session, recreate=recreate)
         for _ in range(ROUNDS):
-            run = Run(session.providers, journal, progress, still_held=session.check_held)
+            run = Run(
+                session.providers,
+                journal,
+                progress,
+                still_held=session.check_held,
+                leaders=lambda: planning.leaders(session),
+                hold=partial(session.holds.hold, "up"),
+            )
             count_leaving(session.live_groups, made)
             with etcd_recreation.restarts_afterwards(session, made):
-                apply(made, replace(run, leaders=lambda: planning.leaders(session)))
+                apply(made, run)
             changed.extend(change.address for change in made.pending)
             if not _unseen(session, made):
                 return tuple(changed)

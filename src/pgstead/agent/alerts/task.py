@@ -56,6 +56,7 @@ from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem
 from pgstead.agent.certificates.presented import Validity
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.etcd import Etcd, EtcdValue
+from pgstead.agent.daemon.holds import held_machines
 from pgstead.agent.daemon.keys import (
     ALERT_NOTES,
     ALERT_NOTES_KEY,
@@ -210,17 +211,21 @@ class ClusterAlerts(_AgentAlerts):
         # Without etcd: since when, and when another member was last seen to reach it.
         self.lost_at = self.served_at = 0.0
         self.cut_off_at = 0.0
+        self.held_at: dict[str, float] = {}
 
     def _excused(self, subject: str) -> float:
-        """Hosts that have only just come back are starting their servers."""
+        """Hosts that have only just come back are starting, and a command may stop a standby."""
         returning = 0.0 if subject == CUT_OFF else self.cut_off_at + ALERT_DELAY / 2
-        return max(returning, super()._excused(subject))
+        places = self.members if subject == NO_STANDBY.subject else subject.split(" ")[:1]
+        held = (self.held_at.get(place, 0.0) for place in places)
+        return max(returning, super()._excused(subject), *held)
 
     def look(self) -> None:
         error = self._read()
         now = time.time()
         if HOLD_KEY in self.keys:
             self.excused_until = max(now, min(self.excused_until, now + ALERT_DELAY))
+        self.held_at.update(dict.fromkeys(held_machines(self.keys), now))
         if error:
             self._look_without_etcd(error)
         else:
@@ -403,7 +408,7 @@ class ClusterAlerts(_AgentAlerts):
     def _end_maintenance(self, probed: Mapping[str, Probed]) -> None:
         """In case the command could not: its mark would silence these machines for ever."""
         resting = self._resting()
-        if not resting or HOLD_KEY in self.keys:
+        if not resting or HOLD_KEY in self.keys or held_machines(self.keys):
             return
         back = not any(probed[one].wrong for one in resting if one in probed)
         if back and time.time() - self._json(MAINTENANCE_KEY)["at"] > LONGEST_DELAY:

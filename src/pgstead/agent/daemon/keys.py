@@ -9,13 +9,22 @@ RECOVERY = "pgstead recovery"
 AGENT_KEYS = "pgstead/"
 
 PRESENCE_KEYS = f"{AGENT_KEYS}agents/"
-"""For each member, on its agent's lease: `{"tasks": {NAME: facts}}`."""
+"""For each member, on its agent's lease: `{"tasks": {NAME: facts}, "held": true}`.
+
+Earlier releases write no `held`, and do not read `HELD_KEYS`.
+"""
 
 EVENT_KEYS = f"{AGENT_KEYS}events/"
 """For each member, a list of its last events. It outlives the member's host."""
 
 HOLD_KEY = f"{AGENT_KEYS}hold"
-"""On the lease of a command that changes the cluster, with its name. No agent acts meanwhile."""
+"""On the lease of a command that stops or moves the leader or etcd, with its name.
+
+No agent acts meanwhile.
+"""
+
+HELD_KEYS = f"{AGENT_KEYS}held/"
+"""For each command, on its lease: the machines that it works on, between spaces."""
 
 VOTE_KEYS = f"{AGENT_KEYS}votes/"
 """For each member, on its agent's lease: what it thinks of the leader, and in which term."""

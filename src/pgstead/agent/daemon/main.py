@@ -66,7 +66,7 @@ def _announce(agent: Agent, _settings: Mapping[str, Any]) -> None:
             agent.changed.clear()
             reports = {key: one for key, one in agent.reports.items() if key != agent.task}
             wanted = {
-                PRESENCE_KEYS + name: json.dumps({"tasks": reports}),
+                PRESENCE_KEYS + name: json.dumps({"tasks": reports, "held": True}),
                 EVENT_KEYS + name: json.dumps(agent.events),
             }
             try:

@@ -32,6 +32,7 @@ from pgstead.agent.common.process import (
 )
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.daemon.etcd import Etcd, EtcdValue
+from pgstead.agent.daemon.holds import held_machines
 from pgstead.agent.daemon.keys import HOLD_KEY, REPAIR_KEY
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
@@ -187,7 +188,7 @@ class _Repairs:
         wanted = json.loads(read_text(f"{data}/patroni.dynamic.json") or "{}")["postgresql"]
         if has_lost_parameters(read_text(f"{data}/postgresql.conf") or "", wanted["parameters"]):
             with closing(self.agent.etcd()) as etcd:
-                view = _read_for_repair(etcd)[1]
+                view = self._read(etcd)[1]
             if view.leader and not (view.busy or view.obstacle):
                 web_request(f"{self.member.api}/reload", self.member.tls, "POST", {})
                 self.reloaded_at = time.monotonic()
@@ -198,7 +199,7 @@ class _Repairs:
         """If it has written WAL there, it does not start again, and counts as damaged."""
         name, url = self.member.name, f"{self.member.api}/restart"
         with closing(self.agent.etcd()) as etcd:
-            view = _read_for_repair(etcd)[1]
+            view = self._read(etcd)[1]
         if view.busy or view.leader in ("", name):
             return False
         if not self._is_hindered(view.obstacle):
@@ -213,7 +214,7 @@ class _Repairs:
     def _rebuild(self, damage: str) -> bool:
         name, command = self.member.name, f"`{REBUILD_COMMAND} {self.settings['machine']}`"
         with closing(self.agent.etcd()) as etcd:
-            keys, view = _read_for_repair(etcd)
+            keys, view = self._read(etcd)
             if view.busy or view.copying:
                 return False
             if self._is_hindered(view.obstacle):
@@ -271,7 +272,7 @@ class _Repairs:
             while (
                 time.monotonic() < until and renew() and self._state() not in ("serves", "absent")
             ):
-                if self.member.name in _read_for_repair(etcd)[1].copying:
+                if self.member.name in self._read(etcd)[1].copying:
                     return
                 self.agent.pause(0.5)
 
@@ -295,7 +296,7 @@ class _Repairs:
                 self._free_wal("push", lambda: not self._unfinished())
             return True
         with closing(self.agent.etcd()) as etcd:
-            keys, view = _read_for_repair(etcd)
+            keys, view = self._read(etcd)
             if view.busy:
                 return False
             if self._is_hindered(view.obstacle):
@@ -307,9 +308,9 @@ class _Repairs:
 
                 def goes_on() -> bool:
                     """Whoever takes over archives the same files: a command, or a new leader."""
-                    keys, view = _read_for_repair(etcd)
+                    keys, view = self._read(etcd)
                     leads = wal_handling(view.leader, [self.member.name]) == how
-                    return renew() and leads and HOLD_KEY not in keys and not view.obstacle
+                    return renew() and leads and not (self._is_held(keys) or view.obstacle)
 
                 self._free_wal(how, goes_on)
         return True
@@ -337,7 +338,7 @@ class _Repairs:
     def _switch_wal(self) -> None:
         """A former leader's WAL ends with half a record: it waits for the leader's next file."""
         with suppress(OSError), closing(self.agent.etcd()) as etcd:
-            view = _read_for_repair(etcd)[1]
+            view = self._read(etcd)[1]
             if view.leader and not view.busy and not view.obstacle:
                 self._ask_leader(view, "SELECT pg_catalog.pg_switch_wal()")
                 self.owes_switch = False
@@ -383,6 +384,14 @@ class _Repairs:
         data, marks = os.path.realpath(self.member.data), _UNFINISHED_MARKS.items()
         return next((command for mark, command in marks if os.path.exists(data + mark)), "")
 
+    def _is_held(self, keys: Mapping[str, EtcdValue]) -> bool:
+        return HOLD_KEY in keys or self.settings["machine"] in held_machines(keys)
+
+    def _read(self, etcd: Etcd) -> tuple[dict[str, EtcdValue], RepairView]:
+        keys = etcd.read()
+        view = RepairView.of({key: one.value for key, one in keys.items()})
+        return keys, view._replace(busy=view.busy or self._is_held(keys))
+
     def _is_hindered(self, obstacle: str) -> bool:
         if words := unfinished_words(self._unfinished()) or obstacle:
             self._say(words, f"is down, and is not repaired: {words}")
@@ -394,7 +403,7 @@ class _Repairs:
     ) -> Iterator[Callable[[], bool] | None]:
         """The cluster's one turn to repair, as a function that renews it.
 
-        None if another has it, or if the leader or the pause is no longer that of `keys`.
+        None if another or a command has it, or if the leader or the pause is not that of `keys`.
         """
         same = {key: keys[key].revision if key in keys else 0 for key in ("leader", "config")}
         lease = etcd.grant(_TURN_LEASE)
@@ -404,7 +413,7 @@ class _Repairs:
                 leases={REPAIR_KEY: lease},
                 unchanged={**same, HOLD_KEY: 0, REPAIR_KEY: 0},
             )
-            yield (lambda: etcd.renew(lease)) if taken else None
+            yield (lambda: etcd.renew(lease)) if taken and not self._is_held(etcd.read()) else None
         finally:
             with suppress(OSError):
                 etcd.revoke(lease)
@@ -435,11 +444,6 @@ class _Repairs:
     def _remember(self, **values: object) -> None:
         self.note.update(values)
         self.agent.keep("repair", self.note)
-
-
-def _read_for_repair(etcd: Etcd) -> tuple[dict[str, EtcdValue], RepairView]:
-    keys = etcd.read()
-    return keys, RepairView.of({key: one.value for key, one in keys.items()})
 
 
 def _unconfigured_server(data: str, sockets: str) -> int | None:

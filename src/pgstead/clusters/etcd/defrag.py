@@ -17,7 +17,7 @@ from pgstead.clients.etcd_answers import NO_SPACE
 from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import EtcdCluster, Previous
-from pgstead.engine.resource import Step, Steps
+from pgstead.engine.resource import WHOLE_CLUSTER, Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.parallel import side_by_side
 from pgstead.waiting import wait
@@ -129,7 +129,8 @@ def free_space(cluster: EtcdCluster, previous: Previous) -> Steps:
         machine = following.machine
         leads = any(holder.leads for holder in observe(cluster) if holder.machine == machine)
         role = ", the leader" if leads else ""
-        yield Step(f"defragment {machine}{role}", partial(_defragment, cluster, previous, machine))
+        defragment = partial(_defragment, cluster, previous, machine)
+        yield Step(f"defragment {machine}{role}", defragment, holds=WHOLE_CLUSTER)
         done.append(machine)
     yield Step(f"disarm the alarms of {what}", partial(_disarm, cluster, previous))
 

@@ -18,7 +18,16 @@ from pgstead.clusters.groups import EtcdCluster, Groups, Previous
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.connection import host_port
 from pgstead.engine.lost import has_served
-from pgstead.engine.resource import Data, Observed, Present, Recorded, Resource, Step, Steps
+from pgstead.engine.resource import (
+    WHOLE_CLUSTER,
+    Data,
+    Observed,
+    Present,
+    Recorded,
+    Resource,
+    Step,
+    Steps,
+)
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine, path
 from pgstead.membership import EtcdMember
@@ -153,14 +162,15 @@ class EtcdMachines:
         others = self._others(member)
         if following.do is Do.REMOVE:
             title = f"remove {member.name} from etcd cluster {member.cluster}: {following.reason}"
-            return Step(title, partial(self._remove, others, following.member))
+            return Step(title, partial(self._remove, others, following.member), holds=WHOLE_CLUSTER)
         if following.do in (Do.ADD, Do.ADD_VOTER):
             learner = following.do is Do.ADD
             kind = "a learner" if learner else f"a voting member: {following.reason}"
             title = f"announce {member.name} to etcd cluster {member.cluster} as {kind}"
-            return Step(title, partial(self._add, others, peer_url(member), learner=learner))
+            add = partial(self._add, others, peer_url(member), learner=learner)
+            return Step(title, add, holds=WHOLE_CLUSTER)
         title = f"promote {member.name} to a voting member"
-        return Step(title, partial(self._promote, others, following.member))
+        return Step(title, partial(self._promote, others, following.member), holds=WHOLE_CLUSTER)
 
     def _others(self, member: EtcdMember) -> EtcdCluster:
         """Its cluster without this member."""
@@ -261,7 +271,7 @@ class EtcdMachines:
         )
         if following.do is Do.REMOVE:
             title = f"remove {name} from etcd cluster {others.name}"
-            yield Step(title, partial(self._remove, others, following.member))
+            yield Step(title, partial(self._remove, others, following.member), holds=WHOLE_CLUSTER)
 
     def around(self, member: EtcdMember, steps: Steps) -> Steps:
         """Restart a member only while all others are healthy; wait until it is healthy again."""

@@ -18,8 +18,9 @@ from functools import partial
 from pgstead.clusters.drain import drained
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups
+from pgstead.clusters.patroni.view import leader
 from pgstead.clusters.work import stop_cleanly
-from pgstead.engine.resource import EVERY_SERVICE, Step
+from pgstead.engine.resource import EVERY_SERVICE, WHOLE_CLUSTER, Step
 from pgstead.errors import ClientError, PlatformError
 from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.parts.etcd_versions import survives_a_kill
@@ -40,6 +41,15 @@ def stop_machine(platform: Platform, groups: Groups, machine: str) -> None:
         stop_cleanly(groups, machine, partial(platform.stop, machine))
 
 
+def holds_of_stop(groups: Groups, machine: str) -> tuple[str, ...]:
+    """What the stop of one machine holds: the whole cluster for etcd, and for a possible leader."""
+    member = groups.machines[machine].membership
+    if isinstance(member, PatroniMember):
+        is_standby = leader(groups.patroni[member.scope]) not in (None, member.name)
+        return (machine,) if is_standby else WHOLE_CLUSTER
+    return WHOLE_CLUSTER if isinstance(member, EtcdMember) else (machine,)
+
+
 def guarded(platform: Platform, cluster: EtcdCluster, machine: str, step: Step) -> Step:
     """Wrap a step so that, if it stops that machine's etcd, it kills etcd first."""
 
@@ -47,7 +57,8 @@ def guarded(platform: Platform, cluster: EtcdCluster, machine: str, step: Step) 
         _kill(platform, cluster, machine)
         step.run()
 
-    return replace(step, run=run) if step.stops in (ETCD, EVERY_SERVICE) else step
+    stops = step.stops in (ETCD, EVERY_SERVICE)
+    return replace(step, run=run, holds=WHOLE_CLUSTER) if stops else step
 
 
 def _kill(platform: Platform, cluster: EtcdCluster, machine: str) -> None:

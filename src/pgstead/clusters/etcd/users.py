@@ -13,6 +13,7 @@ from pgstead.clusters.groups import EtcdCluster, Previous, user_key
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.connection import host_port
 from pgstead.engine.resource import (
+    WHOLE_CLUSTER,
     Attribute,
     Observed,
     Present,
@@ -182,6 +183,7 @@ class EtcdProvider(ClusterProvider):
         yield Step(
             f"users and authentication of etcd cluster {cluster.name}",
             partial(self._converge, cluster, access),
+            holds=WHOLE_CLUSTER,  # a new password ends the sessions of Patroni and the agents
         )
 
     def _converge(self, cluster: EtcdCluster, access: EtcdAccess) -> None:

@@ -37,6 +37,7 @@ from pgstead.engine.resource import (
     Step,
     Steps,
     Unknown,
+    holding,
 )
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
@@ -191,7 +192,9 @@ class PatroniProvider(ClusterProvider):
             answers = together(status_of, scope.members)
             full = full_wal.found(self.platform, self.groups.machines, scope, answers)
             leader = scope.machine_of(patroni_view.promoted_leader(scope) or "")
-            yield from full_wal.steps(self.platform, scope, full, leader=leader)
+            yield from holding(
+                tuple(full), full_wal.steps(self.platform, scope, full, leader=leader)
+            )
         if DAMAGED in changed:
             yield from rebuild_steps.mend(self.platform, scope)
 

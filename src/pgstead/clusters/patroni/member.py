@@ -10,7 +10,7 @@ from functools import partial
 
 from pgstead.clients.postgres import connect
 from pgstead.clusters import condition, recorded_members
-from pgstead.clusters.drain import after_draining
+from pgstead.clusters.drain import after_draining, stops_postgresql
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import (
     DataFolder,
@@ -30,7 +30,7 @@ from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.postgres import lost_password
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.engine.lost import has_served
-from pgstead.engine.resource import Recorded, Resource, Step, Steps
+from pgstead.engine.resource import WHOLE_CLUSTER, Recorded, Resource, Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError, Refused
 from pgstead.machine import Machine, OnChange, path
 from pgstead.membership import PatroniMember
@@ -64,6 +64,7 @@ class PatroniMachines:
         self.platform, self.groups = platform, groups
         self.recorded, self.previous = recorded, previous
         self._restarted: frozenset[str] = frozenset()
+        self._stops_under: dict[str, str | None] = {}
 
     def serves(self, member: PatroniMember) -> bool:
         return patroni_view.serves(self.groups.patroni[member.scope], member.name)
@@ -81,7 +82,7 @@ class PatroniMachines:
         yield from self.platform.create(resource, {})
         if self._established(scope):
             title = f"wait until {member.name} serves in Patroni cluster {scope.name}"
-            yield Step(title, self._serving(scope, member))
+            yield Step(title, self._serving(scope, member), is_long=True)
             title = f"write {member.name}'s data to disk"
             yield from patroni_steps.flush(self.platform, {machine.name: member}, title)
 
@@ -152,17 +153,38 @@ class PatroniMachines:
         yield from patroni_steps.make_way(
             scope, member.name, keeps_leading=keeps_leading, preferred=self._restarted
         )
-        if keeps_leading:
-            yield from steps
-        else:
-            yield from self.draining(scope.name, member.name, steps)
+        holds = None
+        for step in steps if keeps_leading else self.draining(scope.name, member.name, steps):
+            if stops_postgresql(step) and patroni_view.leader(scope) == member.name:
+                holds = WHOLE_CLUSTER  # until it is back
+            yield replace(step, holds=holds or step.holds)
+        if not keeps_leading:
             self._restarted |= {member.name}
         if was_serving:
-            yield Step(f"wait until {member.name} serves again", self._serving(scope, member))
+            title = f"wait until {member.name} serves again"
+            yield Step(title, self._serving(scope, member), holds=holds)
 
     def draining(self, scope: str, name: str, steps: Steps) -> Steps:
         """The steps, with that member's readers drained before one of them stops it."""
-        return map(partial(after_draining, self.groups.patroni[scope], name), steps)
+        cluster = self.groups.patroni[scope]
+        view = patroni_view.look(cluster)
+        node, leader = (view.node(name), view.leader) if view else (None, None)
+        is_needed = node is None or node.serving
+        self._stops_under[name] = leader.name if leader and leader.serving and is_needed else None
+
+        def confirmed(run: Callable[[], None]) -> None:
+            self.confirm_leader(scope, name)
+            run()
+
+        for step in steps:
+            run = partial(confirmed, step.run) if stops_postgresql(step) else step.run
+            yield after_draining(cluster, name, replace(step, run=run))
+            if stops_postgresql(step):
+                self._stops_under[name] = None
+
+    def confirm_leader(self, scope: str, name: str) -> None:
+        """Raise `NotReady` if there was a failover since that member was allowed to stop."""
+        patroni_steps.confirm_leader(self.groups.patroni[scope], name, self._stops_under.get(name))
 
     def _serving(self, scope: PatroniScope, member: PatroniMember) -> Callable[[], None]:
         """A step that waits until it serves, and shows what PostgreSQL says until then."""

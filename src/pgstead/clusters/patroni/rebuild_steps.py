@@ -39,16 +39,18 @@ from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
-from pgstead.engine.resource import Step, Steps
+from pgstead.engine.resource import Step, Steps, holding
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
 from pgstead.reach.base import Finished, Reach, as_user, real_path
 from pgstead.reach.work import DELETING, run_patiently
-from pgstead.waiting import wait
+from pgstead.waiting import AGAIN, wait
 
 SILENCE = 600.0
 """Seconds without progress after which the wait for a new copy ends."""
+
+_CONFIRM_SECONDS = 5.0
 
 _REPOSITORY_SECONDS = 30
 """For a repository to say whether it has a segment. Without an answer, nothing is copied."""
@@ -259,16 +261,17 @@ def steps(
         if found.verdict.do is Rebuild.KEEP:
             yield Step(f"keep the old data of {name}", partial(_keep, platform, found, kept))
         title = f"copy {name} again from {found.leader}"
-        yield Step(title, partial(_copy, platform, found))
+        yield Step(title, partial(_copy, platform, scope, found))
     words = partial(condition.last_words, platform, [found.machine])
-    yield Step(f"wait until {name} serves", partial(wait_copied, scope, found.member, words))
+    copied = partial(wait_copied, scope, found.member, words)
+    yield Step(f"wait until {name} serves", copied, is_long=True)
 
 
 def _keep(platform: Platform, found: Examined, kept: Callable[[str], None]) -> None:
     kept(Data.of(platform.reach(found.machine)).keep())
 
 
-def _copy(platform: Platform, found: Examined) -> None:
+def _copy(platform: Platform, scope: PatroniScope, found: Examined) -> None:
     """Have Patroni remove the data and copy the leader's.
 
     A Patroni that does not run because it refuses the data copies as soon as there is none.
@@ -278,12 +281,30 @@ def _copy(platform: Platform, found: Examined) -> None:
     data = Data.of(platform.reach(found.machine)) if keeps else None
     if data:
         data.keep()
+    _confirm_leader(scope, found)
     if client.answers():
         client.reinitialize()
     elif data:
         data.remove()
     else:
         raise NotReady(f"Patroni of {found.member.name} does not answer any more")
+
+
+def _confirm_leader(scope: PatroniScope, found: Examined) -> None:
+    """The verdict holds for one leader. Without it, a failover may need this member's data."""
+    leader = scope.members.get(scope.machine_of(found.leader) or "")
+
+    def still_leads() -> bool:
+        status = leader and status_of(leader)
+        return bool(status and status.role in (*LEADER, "primary"))
+
+    try:
+        wait(still_leads, deadline=_CONFIRM_SECONDS, what=f"{found.leader} to answer as the leader")
+    except NotReady:
+        raise NotReady(
+            f"{found.leader} no longer leads, so the data of {found.member.name} was not removed",
+            hint=AGAIN,
+        ) from None
 
 
 def wait_copied(scope: PatroniScope, member: PatroniMember, words: Callable[[], str]) -> None:
@@ -311,7 +332,7 @@ def mend(platform: Platform, scope: PatroniScope) -> Steps:
         found = examine(platform, scope, machine, named=False)
         status = status_of(member)
         if found.verdict.do is Rebuild.COPY or (status and status.state == COPYING):
-            yield from steps(platform, scope, found)
+            yield from holding((machine,), steps(platform, scope, found))
 
 
 def words(found: Iterable[Examined]) -> tuple[str, tuple[str, ...]]:

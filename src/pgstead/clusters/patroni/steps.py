@@ -21,7 +21,7 @@ from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
 from pgstead.clusters.patroni.handover import RESTART_SECONDS, hand_over, restart_leader
 from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.clusters.postgres import server_log
-from pgstead.engine.resource import Step, Steps
+from pgstead.engine.resource import WHOLE_CLUSTER, Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import path
 from pgstead.membership import PatroniMember
@@ -29,7 +29,7 @@ from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user, real_path
 from pgstead.reach.work import WRITING, run_patiently
-from pgstead.waiting import wait
+from pgstead.waiting import latest, wait
 
 BOOTSTRAP_SECONDS = 180.0
 BOOTSTRAP_INTERVAL = (0.3, 0.3)
@@ -184,10 +184,23 @@ def _others_serve(scope: PatroniScope, name: str) -> bool:
     return bool(view and view.leader and not view.trouble(but=name))
 
 
-def restart_member(scope: PatroniScope, name: str) -> None:
+def confirm_leader(scope: PatroniScope, name: str, leader: str | None) -> None:
+    """Raise `NotReady` unless the `leader` under which that member was allowed to stop still leads.
+
+    After a failover, the member may be the leader, or the last standby that confirms commits.
+    """
+    if leader is None:
+        return
+    now = latest(partial(patroni_view.leader, scope), bool, deadline=5.0, interval=(0.2, 1.0))
+    if now != leader:
+        raise NotReady(f"{leader} no longer leads, so {name} was not stopped", hint=HINT)
+
+
+def restart_member(scope: PatroniScope, name: str, leader: str | None = None) -> None:
     """Restart that member's PostgreSQL if a restart is pending; return once it serves.
 
-    Also returns when it clearly does not start: `rolling_restart` decides what to do then.
+    Also returns when it clearly does not start: `rolling_restart` decides what to do then. For
+    `leader` see `confirm_leader`.
     """
     client = _api(scope, name)
     status = client.status()
@@ -200,8 +213,10 @@ def restart_member(scope: PatroniScope, name: str) -> None:
             if status.role == "replica":
                 work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
                 with drained(scope, name):
+                    confirm_leader(scope, name, leader)
                     client.restart(timeout=RESTART_SECONDS, only_pending=True)
             else:
+                confirm_leader(scope, name, leader)
                 restart_leader(scope, machine)
         except ClientError:
             # It may have ended at once, or still be starting.
@@ -316,7 +331,8 @@ def _undo(platform: Platform, scope: PatroniScope, name: str) -> Steps:
         f"restore the former settings, since PostgreSQL of {name} does not start: {why}",
         partial(settle, scope, settings.undoing(config)),
     )
-    yield Step(f"start PostgreSQL of {name} with them", partial(start_failed, scope, name))
+    start = partial(start_failed, scope, name)
+    yield Step(f"start PostgreSQL of {name} with them", start, holds=(machine,))
     is_back = patroni_view.serves(scope, name)
     back = "runs again with the former settings"
     raise NotReady(
@@ -334,11 +350,15 @@ def _step(scope: PatroniScope, following: Next, *, stops: bool = False) -> Step:
         return Step(
             f"switch over from {following.member} to {successor}{which}",
             partial(switch_over, scope, following.member, following.candidate, stops=stops),
+            holds=WHOLE_CLUSTER,
         )
+    leader = patroni_view.leader(scope)
+    machine = scope.machine_of(following.member) or following.member
     why = f" ({following.reason})" if following.reason else ""
     return Step(
         f"restart PostgreSQL of {following.member}{why}",
-        partial(restart_member, scope, following.member),
+        partial(restart_member, scope, following.member, leader),
+        holds=WHOLE_CLUSTER if leader in (None, following.member) else (machine,),
     )
 
 

@@ -36,7 +36,7 @@ from pgstead.clusters.patroni.stale_keys import IDENTITY
 from pgstead.clusters.patroni.succession import view_through
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.servers import Servers, leading
-from pgstead.engine.resource import Step
+from pgstead.engine.resource import WHOLE_CLUSTER, Step
 from pgstead.errors import (
     ClientError,
     Interrupted,
@@ -196,6 +196,7 @@ def carry_out(
             message=f"interrupted: {target.name} is not restored yet, and may not serve",
             hint=f"`pgstead restore {session.file}` continues from here",
             tell=tell,
+            holds=(),
         )
     except Interrupted:
         if not run.stopped:
@@ -254,8 +255,17 @@ def _record_end(session: Session) -> None:
 
 
 def _steps(run: _Run) -> Iterator[Step]:
+    """The cluster is held from the stop of its servers until the restored data leads."""
+    is_new = run.session.journal.filling.exists()
+    for step in _steps_until_it_leads(run, is_new=is_new):
+        is_serving = not (run.stopped or is_new)
+        yield step if is_serving else replace(step, holds=WHOLE_CLUSTER, is_long=False)
+    yield from _steps_once_it_leads(run, is_new=is_new)
+
+
+def _steps_until_it_leads(run: _Run, *, is_new: bool) -> Iterator[Step]:
     session, target, planned = run.session, run.target, run.planned
-    first, is_new = planned.machine, session.journal.filling.exists()
+    first = planned.machine
     if not planned.recovered:
         if not is_new:
             title = "archive what was written until now"
@@ -266,7 +276,8 @@ def _steps(run: _Run) -> Iterator[Step]:
             yield Step("clear the others", partial(_clear_standbys, run))
         done = replace(planned, recovered=True)
         yield Step("note that the data is there", partial(record_plan, session, done))
-    yield Step("prepare the members for the restored data", partial(_confirm_data, run))
+    title = "prepare the members for the restored data"
+    yield Step(title, partial(_confirm_data, run), holds=WHOLE_CLUSTER)
     if is_new:
         yield Step("note that applications may log in", partial(record_open, session, target.name))
         target = run.target = only_target(session, target.name)
@@ -276,11 +287,19 @@ def _steps(run: _Run) -> Iterator[Step]:
         yield Step(f"open {first} to applications", partial(push_open_files, session, [first]))
     yield Step(f"start {first}", partial(start_leader, session, target, first))
     yield Step("note that it leads", partial(_record_leading, run))
+
+
+def _steps_once_it_leads(run: _Run, *, is_new: bool) -> Iterator[Step]:
+    session, target, planned = run.session, run.target, run.planned
+    first, others = planned.machine, tuple(run.others)
     if is_new and (rest := [each.name for each in session.machines if each.name != first]):
-        yield Step("update the other machines", partial(push_open_files, session, rest))
-    if run.others:
-        yield Step("have the others follow", partial(start_standbys, session, target, run.others))
-    yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
+        update = partial(push_open_files, session, rest)
+        yield Step("update the other machines", update, holds=tuple(rest))
+    if others:
+        follow = partial(start_standbys, session, target, run.others)
+        yield Step("have the others follow", follow, holds=others, is_long=not is_new)
+    healthy = partial(await_serving, session, target.machines)
+    yield Step("wait until all are healthy", healthy, holds=others)
     title = "set roles as the stack file says"
     yield Step(title, partial(converge_content, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
@@ -294,14 +313,15 @@ def _data_steps(run: _Run) -> Iterator[Step]:
     with _undo_on_failure(run):
         run.reads = prepare_source(run.session, planned)
         stop_first = _check_room(run.session, run.target, planned, run.reads)
-    stop = Step("stop PostgreSQL, standbys first", partial(_stop, run))
+    stop = Step("stop PostgreSQL, standbys first", partial(_stop, run), holds=WHOLE_CLUSTER)
     if stop_first:
         yield stop
     title = f"restore {planned.machine} from the backup of {shown(planned.backup_end)}"
-    yield Step(title, partial(_run_on_machine, run, "restore", "the data to be copied"))
     yield Step(
-        f"recover to {planned.goal}", partial(_run_on_machine, run, "recover", "the recovery")
+        title, partial(_run_on_machine, run, "restore", "the data to be copied"), is_long=True
     )
+    recover = partial(_run_on_machine, run, "recover", "the recovery")
+    yield Step(f"recover to {planned.goal}", recover, is_long=True)
     if not stop_first:
         yield stop
     title = "put the restored data in place"
@@ -394,11 +414,12 @@ def start_standbys(session: Session, target: Servers, others: list[str]) -> None
     leader = postgres.wait_primary(cluster)
 
     def write_wal() -> None:
-        with (
-            suppress(ClientError),
-            postgres.connected(cluster, leader, session.materials.server_passwords) as server,
-        ):
-            server.rows("SELECT pg_catalog.pg_logical_emit_message(false, 'pgstead', '')")
+        nonlocal leader
+        try:
+            with postgres.connected(cluster, leader, session.materials.server_passwords) as server:
+                server.rows("SELECT pg_catalog.pg_logical_emit_message(false, 'pgstead', '')")
+        except ClientError:
+            leader = postgres.find_primary(cluster) or leader
 
     for machine in others:
         member = target.scope.members[machine]

@@ -363,7 +363,7 @@ class Session:
         """The records of unfinished work."""
         return Journal(self.state, self.client_folder, self.stack.name, self.file)
 
-    @property
+    @cached_property
     def holds(self) -> Holds:
         """Keeps the sentinels and the agents from acting."""
         return Holds(self)
@@ -518,7 +518,7 @@ def open_session(
             session.ownership.must_be_original()
             session.ownership.remember_home()
         if command:
-            _prepare(session, command, rules, closing)
+            _prepare(session, command, rules)
         try:
             yield session
         except NotReady as error:
@@ -527,12 +527,10 @@ def open_session(
             raise
 
 
-def _prepare(session: Session, command: str, rules: Rules, closing: ExitStack) -> None:
-    """Hold the sentinels, refuse a command that has to wait, and repair a drill's damage."""
+def _prepare(session: Session, command: str, rules: Rules) -> None:
+    """Refuse a command that has to wait, and repair a drill's damage."""
     if session.ownership.original is None:
         take_over(session.state, session.client_folder)
-    if rules.holds_sentinels:
-        closing.enter_context(session.holds.sentinels(command))
     if rules.changes_machines:
         session.journal.must_be_finished(command)
     if rules.needs_all_hosts and (hosts := session.state.maintenance()):
@@ -552,7 +550,8 @@ def _repair_damage(session: Session, *, leaving: bool) -> tuple[str, ...]:
     if shared := journal.shared_damage.load():
         Notes(journal.damage_file).take_over(shared)
         journal.shared_damage.clear()
-    return bring_back(session.platform, journal.damage_file, leaving=leaving)
+    with session.holds.sentinels(DRILL):
+        return bring_back(session.platform, journal.damage_file, leaving=leaving)
 
 
 def _explain(session: Session, error: NotReady) -> None:

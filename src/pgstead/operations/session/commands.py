@@ -1,4 +1,4 @@
-"""The checks and holds that `open_session` applies before each command."""
+"""The checks that `open_session` applies before each command."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ class Rules:
 
     refuses_copy: bool = True
     """A copied state is refused, since its machines belong to the original."""
-    holds_sentinels: bool = True
     changes_machines: bool = True
     """Unfinished work may block the command, and a killed drill's damage is repaired first."""
     removes_machines: bool = False
@@ -29,13 +28,12 @@ class Rules:
     """The command is refused while a host is in maintenance."""
 
 
-_READ_ONLY = Rules(refuses_copy=False, holds_sentinels=False, changes_machines=False)
+_READ_ONLY = Rules(refuses_copy=False, changes_machines=False)
 _ALLOWED_ON_COPY = Rules(refuses_copy=False, changes_machines=False)
 
 _RULES = {
     DESTROY: Rules(removes_machines=True),
-    # A drill tests how the sentinel reacts, so it holds the sentinel itself, and only at times.
-    DRILL: Rules(holds_sentinels=False, needs_all_hosts=True),
+    DRILL: Rules(needs_all_hosts=True),
     ETCD_RESTORE: Rules(needs_all_hosts=True),
     RESTORE: Rules(needs_all_hosts=True),
     "state export": _ALLOWED_ON_COPY,

@@ -1,30 +1,88 @@
-"""Holds keep the sentinels and the agents from failing over while a command works."""
+"""Holds keep the sentinels, the agents and their alerts out of a command's way.
+
+A step that stops, restarts or moves the leader or etcd holds the whole cluster: nothing fails over
+fast, and nothing is repaired. Work on other machines holds only their repairs and their alerts.
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import secrets
+import threading
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pgstead.agent.daemon.keys import ALERTS_TASK, HOLD_KEY
+from pgstead.agent.daemon.keys import ALERTS_TASK, HELD_KEYS, HOLD_KEY
 from pgstead.clusters.groups import those_made
+from pgstead.engine.resource import WHOLE_CLUSTER
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
 
 if TYPE_CHECKING:
-    from pgstead.machine import Machine
+    from pgstead.clients.etcd import EtcdClient
+    from pgstead.clusters.groups import PatroniScope
     from pgstead.operations.session import Session
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass
 class Holds:
-    """A sentinel is held by a lock file, the agents by a key in etcd (`clusters.holds`)."""
+    """A sentinel is held by a lock file, the agents by keys in etcd (`clusters.holds`).
+
+    Steps that run side by side each say what they need, and share the keys.
+    """
 
     _session: Session
+    _needs: dict[Hashable, tuple[str, ...]] = field(default_factory=dict, init=False)
+    _held: frozenset[str] = field(default=frozenset(), init=False)
+    _keys: ExitStack = field(default_factory=ExitStack, init=False)
+    _name_machines: Callable[[str], None] | None = field(default=None, init=False)
+    _know_member_holds: dict[str, bool] = field(default_factory=dict, init=False)
+    _guard: threading.Lock = field(default_factory=threading.Lock, init=False)
+
+    def hold(self, command: str, owner: Hashable, holds: tuple[str, ...]) -> None:
+        """Replace what an owner holds (`Step.holds`), without a moment between old and new.
+
+        Raises `NotReady` if a sentinel's current step does not end.
+        """
+        with self._guard:
+            self._needs[owner] = holds
+            wanted = frozenset(name for needs in self._needs.values() for name in needs)
+            if is_whole := wanted.issuperset(WHOLE_CLUSTER):
+                wanted = frozenset(WHOLE_CLUSTER)
+            if wanted == self._held:
+                return
+            names = " ".join(sorted(wanted))
+            if self._name_machines and wanted and not is_whole:
+                self._name_machines(names)
+            else:
+                with ExitStack() as taken:
+                    naming = None
+                    if is_whole:
+                        taken.enter_context(self.sentinels(command))
+                        taken.enter_context(self.agents(command))
+                    elif wanted:
+                        naming = taken.enter_context(self._machines(command, names))
+                    self._keys.close()
+                    self._keys, self._name_machines = taken.pop_all(), naming
+            self._held = wanted
+
+    @contextmanager
+    def during(self, command: str, holds: tuple[str, ...] = WHOLE_CLUSTER) -> Iterator[None]:
+        """Hold the whole cluster, or these machines, while the context lasts."""
+        owner = object()
+        try:
+            self.hold(command, owner, holds)
+            yield
+        finally:
+            self.hold(command, owner, ())
+
+    def hold_agents(self, command: str) -> None:
+        """Hold the whole cluster until the session ends. Call it once the user has answered."""
+        self._session.closing.enter_context(self.during(command))
 
     @property
     def sentinel_lock(self) -> Path:
@@ -33,7 +91,7 @@ class Holds:
 
     @contextmanager
     def sentinels(self, command: str) -> Iterator[None]:
-        """Keep the stack's sentinels from acting while the context lasts.
+        """Keep the sentinels on this computer from acting while the context lasts.
 
         Raises `NotReady` if a sentinel's current step does not end.
         """
@@ -51,26 +109,60 @@ class Holds:
     @contextmanager
     def agents(self, command: str) -> Iterator[None]:
         """Keep the stack's agents from failing over or repairing while the context lasts."""
-        from pgstead.clusters import agents, holds  # noqa: PLC0415 - start-up time
-
-        kind, recorded = self._session.stack.platform.kind, self._session.state.recorded()
-        holder = f"`pgstead {command}` (process {os.getpid()})"
-
-        def acts(machine: Machine) -> bool:
-            wanted = not (agents.ACTING | {ALERTS_TASK}).isdisjoint(agents.tasks_of(machine))
-            # The file may have just switched off what still runs.
-            return wanted or (kind != "local" and agents.has_agent(recorded, machine.name))
+        from pgstead.clusters import holds  # noqa: PLC0415 - start-up time
 
         with ExitStack() as holding:
-            with suppress(PgsteadError):  # the command itself says so, if it needs the machines
-                groups = self._session.live_groups
-                for scope in groups.patroni.values():
-                    if any(acts(groups.machines[name]) for name in scope.members):
-                        client, key = agents.etcd_of(groups, scope), scope.prefix + HOLD_KEY
-                        made = bool(those_made(scope.members, recorded))
-                        holding.enter_context(holds.held(client, key, holder, expected=made))
+            for scope, client, is_made in self._clusters():
+                key = scope.prefix + HOLD_KEY
+                holding.enter_context(holds.held(client, key, _holder(command), expected=is_made))
             yield
 
-    def hold_agents(self, command: str) -> None:
-        """Hold the agents until the session ends. Call it once the user has answered."""
-        self._session.closing.enter_context(self.agents(command))
+    @contextmanager
+    def _machines(self, command: str, names: str) -> Iterator[Callable[[str], None]]:
+        """Hold these machines; gives a function that names others instead."""
+        from pgstead.clusters import agents, holds  # noqa: PLC0415 - start-up time
+
+        own_key, changes, known = HELD_KEYS + secrets.token_hex(4), [], self._know_member_holds
+
+        def name_others(others: str) -> None:
+            for change in changes:
+                change(others)
+
+        with ExitStack() as holding:
+            for scope, client, is_made in self._clusters():
+                if scope.name not in known:
+                    hasty = replace(client, timeout=holds.PATIENCE)
+                    known[scope.name] = not is_made or agents.know_member_holds(hasty, scope)
+                key, value = (own_key, names) if known[scope.name] else (HOLD_KEY, _holder(command))
+                change = holding.enter_context(
+                    holds.held(client, scope.prefix + key, value, expected=is_made)
+                )
+                if key == own_key:
+                    changes.append(change)
+            yield name_others
+
+    def _clusters(self) -> list[tuple[PatroniScope, EtcdClient, bool]]:
+        """The clusters in which somebody reads a hold, each with its etcd and whether it exists.
+
+        Beyond the platform `local`, that may be a sentinel on another computer, or an agent whose
+        tasks the file has just switched off.
+        """
+        from pgstead.clusters import agents  # noqa: PLC0415 - start-up time
+
+        session, found, readers = self._session, [], agents.ACTING | {ALERTS_TASK}
+        with suppress(PgsteadError):  # the command itself says so, if it needs the machines
+            groups, recorded = session.live_groups, session.state.recorded()
+            for scope in groups.patroni.values():
+                tasks = (
+                    task
+                    for name in scope.members
+                    for task in agents.tasks_of(groups.machines[name])
+                )
+                if session.stack.platform.kind != "local" or not readers.isdisjoint(tasks):
+                    is_made = bool(those_made(scope.members, recorded))
+                    found.append((scope, agents.etcd_of(groups, scope), is_made))
+        return found
+
+
+def _holder(command: str) -> str:
+    return f"`pgstead {command}` (process {os.getpid()})"

@@ -16,7 +16,7 @@ from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.postgres import replay
 from pgstead.clusters.promotion import Seen, Way
 from pgstead.clusters.source.shutdown import Shutdown
-from pgstead.engine.resource import Step, Steps
+from pgstead.engine.resource import Step, Steps, holding
 from pgstead.errors import ClientError, NotReady, Refused, SpecError
 from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.history import run_steps
@@ -199,10 +199,10 @@ class Promotion:
             note_accepted_loss(pair.session, COMMAND, here.scope, loss)
         yield Step(f"wait until {here.name} takes writes", self._wait_writes)
         if way is Way.REJOIN:
-            yield from rejoin.steps(pair, new_copy=self.wanted.new_copy)
+            yield from holding((), rejoin.steps(pair, new_copy=self.wanted.new_copy))
             self._other_follows = True
         elif other and (way is Way.SWAP or (way is Way.NOTHING and other.look().follows)):
-            yield Step(f"wait until {name} follows", self._wait_followed)
+            yield Step(f"wait until {name} follows", self._wait_followed, holds=())
 
     def result(self) -> Promoted:
         pair, lead = self.pair, self.ours.lead

@@ -21,7 +21,7 @@ from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following, WayBack
-from pgstead.engine.resource import Step
+from pgstead.engine.resource import Step, holding
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
 from pgstead.operations.backups.restore import start_standbys
 from pgstead.operations.backups.take import full_backups
@@ -104,6 +104,7 @@ def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgrade
             say=say,
             message="interrupted: the old version, kept for a rollback, is not removed yet",
             hint="run the command again",
+            holds=(),
         )
         return Upgraded(work.target.name, seen.way.old, seen.way.new, None)
 
@@ -183,6 +184,10 @@ class _Return(Upgrade):
             yield Step("have etcd forget the new version", partial(self._forget, way.follower))
             yield Step(f"start PostgreSQL {way.old}", self._start)
             yield Step("note that it leads", partial(self._write, serving=True))
+        yield from holding(tuple(others), self._copying(others))
+
+    def _copying(self, others: list[str]) -> Iterator[Step]:
+        session = self.session
         yield Step(
             "have the others copy the data", partial(start_standbys, session, self.target, others)
         )

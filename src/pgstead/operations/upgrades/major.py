@@ -35,7 +35,7 @@ from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following
 from pgstead.clusters.upgrades.standbys import Layout
 from pgstead.engine.apply import refresh
-from pgstead.engine.resource import Resource, Step
+from pgstead.engine.resource import Resource, Step, holding
 from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError, PlatformError, Refused
 from pgstead.machine import OnChange
 from pgstead.modules import upgrades
@@ -276,18 +276,24 @@ class Upgrade(Checks):
                 yield Step("have etcd forget the old version", forgetting)
             yield Step(f"start PostgreSQL {new}", self._start)
             if self.note.standbys:
-                yield Step("have the others follow", self._follow)
+                yield Step("have the others follow", self._follow, holds=tuple(self.note.standbys))
             yield Step("wait until it takes writes", self._serve)
+        yield from holding((), self._steps_while_serving())
+
+    def _steps_while_serving(self) -> Iterator[Step]:
         if self.target.server and self.target.server.pooler_port:
             yield Step("update the connection pooler", self._update_pooler)
-        if way := self.note.way:
-            yield Step(
-                f"keep PostgreSQL {old} on {way.follower}", partial(self._keep, way.follower)
-            )
-        yield Step("update extensions and gather statistics", self._finish)
+        way = self.note.way
+        follower = (way.follower,) if way else ()
+        if way:
+            title = f"keep PostgreSQL {self.note.old} on {way.follower}"
+            yield Step(title, partial(self._keep, way.follower), holds=follower)
+        title = "update extensions and gather statistics"
+        yield Step(title, self._finish, holds=follower, is_long=True)
         if way:
             copying = partial(start_standbys, self.session, self.target, [way.follower])
-            yield Step(f"have {way.follower} copy the new version's data", copying)
+            title = f"have {way.follower} copy the new version's data"
+            yield Step(title, copying, holds=follower, is_long=True)
         yield Step(
             "wait until all are healthy", partial(await_serving, self.session, self.everyone)
         )

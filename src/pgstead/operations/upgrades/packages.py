@@ -20,7 +20,7 @@ from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
 from pgstead.clusters.upgrades.versions import HAPROXY, PGBACKREST, PGBOUNCER, Program
 from pgstead.clusters.work import of_groups
 from pgstead.engine.plan import Impact
-from pgstead.engine.resource import Step, Steps
+from pgstead.engine.resource import Step, Steps, holding
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
@@ -91,7 +91,7 @@ def upgrade_packages(
             return None
         began = time.monotonic()
         with closing(work.steps()) as steps:  # see `MachineProvider.disturbed`
-            run_steps(session, UPGRADE, "packages", steps, say=say, **stopping, tell=tell)
+            run_steps(session, UPGRADE, "packages", steps, say=say, **stopping, tell=tell, holds=())
         left = versions.sentences(work.programs())
         return Upgraded(tuple(work.done), time.monotonic() - began, left)
 
@@ -212,7 +212,7 @@ class _Upgrade:
                     f"{'; '.join(versions.sentences({name: behind}))}, also after its upgrade",
                     hint=f"`pgstead logs {self.session.file} {name}` may show why",
                 )
-            yield from self._upgrade(self.machines[name], behind)
+            yield from holding((name,), self._upgrade(self.machines[name], behind))
             self.done.append(name)
 
     def _decide(self, seen: dict[str, tuple[Program, ...]]) -> Next:
