@@ -132,7 +132,9 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
     An agent is no problem of its own on a member that is down, or while a command is at work.
     """
     healthy = {one.machine for one in status.members if one.healthy}
-    judged = healthy if any(_problems(session, seen, healthy, {})) and session.is_idle else set()
+    judged = (
+        healthy if any(_problems(session, seen, healthy, {})) and session.is_unlocked else set()
+    )
     causes = {
         name: Question(partial(services.down_on, session.platform, session.machine(name), [AGENT]))
         for name in seen.missing(judged)
@@ -297,7 +299,7 @@ def without_fast_failover(session: Session, cluster: ClusterTimings) -> str:
     why, when = obstacle(cluster.settings), ""
     if not _may_fail_over(session):
         why = "the platform local has a sentinel instead"
-    elif not why and session.is_idle:
+    elif not why and session.is_unlocked:
         seen, members = look(session), session.groups.patroni[cluster.scope].members
         able = {name for name, one in seen.agents.items() if FAILOVER in one.tasks}
         why, when = _unready(seen, (name for name in members if name in able)), " now"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -96,7 +97,7 @@ def run_steps(
             session.holds.hold(command, resource, holds if step.holds is None else step.holds)
             say(step.title)
             number = journal.step_started(resource, step.title)
-            with working(step.title):
+            with session.unlocked() if step.is_long else nullcontext(), working(step.title):
                 step.run()
             journal.step_ended(number)
         return (resource,)

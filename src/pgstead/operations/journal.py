@@ -8,7 +8,7 @@ not know for none, but keeps entries that it does not know. A record without a h
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -295,16 +295,31 @@ class Journal:
         }
         return interrupted | errors
 
-    def must_be_finished(self, command: str) -> None:
-        """Raise `Refused` while unfinished work blocks the command, or a record is unreadable."""
+    def must_be_finished(self, command: str, *, running: Collection[str] = ()) -> None:
+        """Raise `Refused` while unfinished work blocks the command, or a record is unreadable.
+
+        The work of the commands that are `running` beside it was not interrupted.
+        """
         for _, error in unreadable(self.state, self.folder):
             raise error
         for name, kind in KINDS.items():
             waits = command not in kind.ended_by if kind.ended_by else command in kind.blocks
             if name == "restore" and command in ("etcd recover", *_REPAIRS):
                 waits = command in _REPAIRS and not self.restored_leads.exists()
+            if name == "restore" and command == "failover" and (planned := self.restoring.load()):
+                waits &= planned.recovered  # its machine may be the leader that has died
+            waits &= not any(other in kind.ended_by for other in running)
             if waits and command != _NEVER_BLOCKED and self._work(name).exists():
                 raise kind.refusal(self.stack, self.file)
+
+    def must_not_restore(self, machine: str) -> None:
+        """Raise `Refused` while a restore has its copy beside that machine's data."""
+        planned = self.restoring.load()
+        if planned and planned.machine == machine and not self.restored_leads.exists():
+            raise Refused(
+                f"the data of {machine} cannot be replaced while a restore works on that machine",
+                hint=f"let `pgstead restore {self.file}` finish first",
+            )
 
     @property
     def spared(self) -> Mapping[str, Spared]:

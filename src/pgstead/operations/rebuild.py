@@ -53,6 +53,7 @@ def rebuild(
     with open_session(file, command="rebuild") as session:
         session.must_exist()
         session.must_not_rest(machine)
+        session.journal.must_not_restore(machine)
         scope = _scope(session, machine)
         refuse_missing(missing_disks(session, [machine]))
         found = rebuild_steps.examine(session.platform, scope, machine, named=True)

@@ -32,7 +32,8 @@ def reindex(
         count = sum(len(each.indexes) for each in found)
         if any(each.collations for each in found) and not accept(count):
             return None
-        failed = [why for each in found for why in collations.rebuild(each, previous, say)]
+        with session.unlocked():
+            failed = [why for each in found for why in collations.rebuild(each, previous, say)]
     if failed:
         raise NotReady(
             f"{len(failed)} of {count} indexes could not be rebuilt:\n  " + "\n  ".join(failed),

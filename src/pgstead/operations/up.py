@@ -18,6 +18,7 @@ from pgstead.clusters.resources import passwords
 from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
+from pgstead.engine.state import lock
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
@@ -33,7 +34,7 @@ from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.plan_report import as_shown
 from pgstead.operations.results import Footprint, Up
-from pgstead.operations.session import Session, open_session
+from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.sites import other_site, source
 from pgstead.operations.state import applied_files
 from pgstead.operations.status import await_serving
@@ -83,6 +84,7 @@ def up(
         asking.warn(session.warnings)
         if made.refused:
             raise refusal(made)
+        _must_spare_long_commands(session, made)
         if saved:
             planning.check(session, shown, saved)
         if uses := planning.footprint(session):
@@ -112,6 +114,20 @@ def up(
         told = _about_backups(session, made, asking) if has_backups else ()
         told = (*told, *about_sharing(session), *after_resizing(session, made))
         return replace(done, left_to_do=(*done.left_to_do, *told), uses=uses)
+
+
+def _must_spare_long_commands(session: Session, made: Plan) -> None:
+    """Beside them, only a repair may interrupt clients. Beside a restore, nothing else is done."""
+    asked_for = [
+        change
+        for change in made.pending
+        if not all(difference.drift for difference in change.differences)
+    ]
+    for other in session.long_commands:
+        if any(one.exclusive or one.impacts or other.command == RESTORE for one in asked_for):
+            error = lock.refusal(session.state, other)
+            error.hint = f"{error.hint}. Until then, `up` only repairs: undo the file's changes"
+            raise error
 
 
 def apply_plan(session: Session, made: Plan, asking: Asking) -> None:
@@ -296,6 +312,8 @@ def _rounds(
                 still_held=session.check_held,
                 leaders=lambda: planning.leaders(session),
                 hold=partial(session.holds.hold, "up"),
+                locked=session.locked,
+                unlocked=session.unlocked,
             )
             count_leaving(session.live_groups, made)
             with etcd_recreation.restarts_afterwards(session, made):

@@ -425,6 +425,16 @@ def test_a_command_delays_alerts_but_not_for_ever(world: World) -> None:
     assert world.news() == ["problem db-3", "problem etcd-3"]
 
 
+def test_work_on_a_machine_delays_only_the_alerts_of_that_machine(world: World) -> None:
+    world.put(f"{keys.HELD_KEYS}1", "db-3 load-balancer-3")
+    world.off = {3}
+    world.run(400)
+    assert world.news() == ["problem etcd-3"]
+    del world.stored[f"{keys.HELD_KEYS}1"]
+    world.run(100)
+    assert "problem db-3" in world.news()
+
+
 def test_a_stack_that_is_stopped_and_started_causes_no_alert(world: World) -> None:
     world.put(keys.HOLD_KEY, "`pgstead stop`")
     world.off = {3}

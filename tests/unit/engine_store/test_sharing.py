@@ -18,6 +18,7 @@ from pgstead import agent, deadline
 from pgstead.engine.resource import Recorded
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state import export, keepers, sharing
+from pgstead.engine.state.command_lock import CommandLock, long_commands
 from pgstead.engine.state.copies import Label, Serial, Version, new_lineage, read_copy
 from pgstead.engine.state.keepers import Send
 from pgstead.engine.state.lock import Lock, check_held, force_unlock, holder_of, lock
@@ -121,6 +122,55 @@ def test_a_copy_of_the_first_format_opens() -> None:
     content = copy.opened([PASSPHRASE])
     assert content is not None
     assert [one["address"] for one in content["resources"]] == ["a"]
+
+
+def test_another_computer_repairs_during_a_long_step_and_nothing_is_lost(site: Site) -> None:
+    with site.opened("first") as first:
+        state, held = first.state, CommandLock(first.state, "import")
+        held.take()
+        apply = state.begin_apply("import")
+        step = state.step_started(apply, "shop", "copy")
+        with held.unlocked():
+            site.down = {"db1"}
+            with site.opened("second", PASSPHRASE) as second:
+                repair = CommandLock(second.state, "up")
+                repair.take()
+                assert [other.holder.command for other in repair.others] == ["import"]
+                second.state.end_apply(second.state.begin_apply("up"), "done")
+                second.state.record(Recorded("repaired", "machine", {}))
+                repair.release()
+        state.step_ended(step)
+        state.step_ended(state.step_started(apply, "shop", "compare"))
+        state.note("import", "copied")
+        state.end_apply(apply, "done")
+        held.release()
+    with site.opened("second") as second:
+        second.look()
+        second.refresh()
+        state = second.state
+        assert (set(state.recorded()), state.journal()) == ({"a", "repaired"}, {"import": "copied"})
+        _, imported = state.history()
+        assert (imported.command, imported.outcome) == ("import", "done")
+        assert [bool(one.ended) for one in state.steps(imported.id)] == [True, True]
+        assert state.is_idle()
+
+
+def test_a_long_command_whose_lock_was_removed_writes_nothing(site: Site) -> None:
+    with site.opened("first") as first:
+        held = CommandLock(first.state, "import")
+        held.take()
+        with pytest.raises(StateError, match="lost the lock"), held.unlocked():  # noqa: PT012
+            for command in ("state unlock", "destroy"):
+                with site.opened("second", PASSPHRASE) as second:
+                    other = CommandLock(second.state, command)
+                    other.take()
+                    for one in long_commands(second.state):
+                        one.locking.force()
+                    other.release()
+        with pytest.raises(StateError, match="lost the lock"):
+            first.state.record(Recorded("late", "machine", {}))
+        held.release()
+    assert site.seen_by("first") == {"a"}
 
 
 def test_what_is_recorded_is_on_a_quorum_before_the_next_step(site: Site) -> None:

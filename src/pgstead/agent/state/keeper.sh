@@ -4,7 +4,7 @@
 # `renew` and `put` take the lock for SECONDS, unless somebody else holds it whose token is not
 # among the STALE ones, or has had it with this EPOCH or a later one. `put` then stores standard
 # input. `release` ends the lock, and `remove` deletes the copy too. Without a TOKEN they do so
-# whoever holds the lock.
+# whoever holds the lock. VERB:NUMBER means a further lock of that number, without a copy.
 #
 # Prints "EPOCH TOKEN held|expired|released HOLDER", then the copy: all of it for `read` and `lock`,
 # else its first line. Time is the machine's uptime, so nobody's clock matters.
@@ -16,6 +16,8 @@ set -eu
 umask 077
 folder=$1 verb=$2 mine=${3:-} wanted=${4:-0} seconds=${5:-0} who=${6:-}
 shift $(($# < 6 ? $# : 6))
+lock=lock
+case $verb in *:*) lock=lock.${verb#*:} verb=${verb%:*} ;; esac
 case $verb in lock | renew | put) mkdir -p -- "$folder" ;; esac
 if [ ! -d "$folder" ]; then
     echo "0 - released"
@@ -36,7 +38,7 @@ read -r boot </proc/sys/kernel/random/boot_id
 boot=$boot/$(cut -d ' ' -f 22 /proc/1/stat 2>/dev/null || true)
 IFS=. read -r now _ </proc/uptime
 epoch=0 token=- booted=- until=0 holder=
-[ ! -s lock ] || read -r epoch token booted until holder <lock
+[ ! -s "$lock" ] || read -r epoch token booted until holder <"$lock"
 standing=held
 [ "$booted" = "$boot" ] && [ "$now" -lt "$until" ] || standing=expired
 [ "$until" != 0 ] || standing=released
@@ -46,7 +48,7 @@ overwrite() {
 }
 
 note() {
-    overwrite lock "$epoch $token $boot $until $holder"
+    overwrite "$lock" "$epoch $token $boot $until $holder"
 }
 
 # Any truncation gives up the room behind the end of the file.
@@ -95,16 +97,16 @@ release | remove)
     if [ "$token" = "$mine" ] || [ -z "$mine" ]; then
         until=0 standing=released
         [ "$verb" != remove ] || rm -f state
-        if [ -e state ]; then
+        if [ -e state ] || [ "$lock" != lock ]; then
             note
         else
-            rm -f state.* lock lock.new
+            rm -f state.* lock lock.*
             rmdir -- "$folder" "${folder%/*}" 2>/dev/null || true
         fi
     fi
     ;;
 esac
 printf '%s %s %s %s\n' "$epoch" "$token" "$standing" "$holder"
-if [ -f state ]; then
+if [ -f state ] && [ "$lock" = lock ]; then
     case $verb in read | lock) cat state ;; *) head -n 1 state ;; esac
 fi

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Protocol
@@ -10,7 +10,7 @@ from typing import Any, Protocol
 import sqlalchemy as sa
 
 from pgstead.engine.state.database import Database
-from pgstead.engine.state.lock import Locking, is_free, this_process
+from pgstead.engine.state.lock import OwnLocking, is_free, this_process
 from pgstead.engine.state.tables import applies, steps
 from pgstead.errors import StateError
 
@@ -74,7 +74,9 @@ class History:
         self.database = database
         self.stack = stack
         self.writable = writable
-        self.locking: Locking | None = None
+        self.locking: OwnLocking | None = None
+        self.before_write: Callable[[], None] | None = None
+        self._begun: dict[tuple[sa.Table, int], Mapping[str, object]] = {}
         self.on_write: OnWrite | None = None
 
     def written(self, *, at_once: bool = False) -> None:
@@ -87,7 +89,7 @@ class History:
         self.check_writable()
         holder = this_process(command)
         row = {"stack": self.stack, "command": command, "by": f"{holder.user}@{holder.host}"}
-        number = self.database.insert(sa.insert(applies), **row, started=timestamp())
+        number = self._begin(applies, row)
         self._drop_old_applies()
         self.written()
         return number
@@ -95,6 +97,7 @@ class History:
     def end_apply(self, number: int, outcome: str, summary: str = "") -> None:
         """Record how an apply ended: `done`, `failed`, `interrupted`, ..."""
         self.check_writable()
+        number = self._current(applies, number)
         self.database.write(
             _END_APPLY, of=number, at=timestamp(), what=outcome, text=_clean(summary)
         )
@@ -103,13 +106,28 @@ class History:
     def step_started(self, apply: int, resource: str, title: str) -> int:
         """Begin a step of an apply; gives its number."""
         self.check_writable()
-        row = {"apply": apply, "resource": resource, "title": title, "started": timestamp()}
-        return self.database.insert(sa.insert(steps), **row)
+        row = {"resource": resource, "title": title}
+        return self._begin(steps, row, apply=self._current(applies, apply))
 
     def step_ended(self, number: int, error: str | None = None) -> None:
         """Record that a step ended, and its error, which must not contain secrets."""
         self.check_writable()
+        number = self._current(steps, number)
         self.database.write(_END_STEP, of=number, at=timestamp(), text=_clean(error))
+
+    def _begin(self, table: sa.Table, row: Mapping[str, object], **more: int) -> int:
+        row = {**row, "started": timestamp()}
+        number = self.database.insert(sa.insert(table), **row, **more)
+        self._begun[table, number] = row
+        return number
+
+    def _current(self, table: sa.Table, number: int) -> int:
+        """A working copy's rows get new numbers when it takes up another computer's changes."""
+        row = self._begun.get((table, number))
+        if row is None or self.locking is None:
+            return number
+        found = self.database.read(sa.select(table.c.id).filter_by(**row))
+        return int(found[-1].id) if found else number
 
     def history(self, limit: int = 20) -> list[ApplyEntry]:
         """The latest applies, newest first."""
@@ -123,14 +141,20 @@ class History:
         return [_step(row) for row in self.database.read(_STEPS, of=apply)]
 
     def check_writable(self) -> None:
-        """Raise `StateError` if there is no state yet."""
+        """Raise `StateError` if there is no state yet, or its lock cannot be taken again."""
         if not self.writable:
             raise StateError(f"stack {self.stack!r} has no state yet")
+        if self.before_write is not None:
+            self.before_write()
+
+    def is_idle(self) -> bool:
+        """Whether no command works on the stack."""
+        return is_free(self)
 
     def _running(self, rows: Sequence[sa.Row[Any]]) -> int | None:
-        """The running apply: the latest one without an end, if somebody holds the lock."""
+        """The running apply: the latest one without an end, if a command is at work."""
         unended = [row.id for row in rows if not row.ended]
-        return unended[0] if unended and not is_free(self) else None
+        return unended[0] if unended and not self.is_idle() else None
 
     def _drop_old_applies(self) -> None:
         ids = sa.select(applies.c.id).where(applies.c.stack == self.stack)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import math
 import re
+import secrets
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -33,6 +34,12 @@ GRACE_SECONDS = 2.0
 """How long the slower keepers may take once enough have answered."""
 
 RELEASE_SECONDS = 10.0
+
+LOOK_SECONDS = 10.0
+"""How long a read-only command waits for the machines, if it has a working copy."""
+
+FRESH_SECONDS = 5.0
+"""How long the keepers' answers about a lock are cached."""
 
 STORE_SECONDS = 300.0
 """Longer than any transport waits by itself."""
@@ -329,6 +336,73 @@ class Lease:
             if copy is None or not isinstance(answer, Answer) or not _lacks_copy(answer, copy):
                 return answer
         return ask(link.send, ("put", *self._arguments), copy.text)
+
+
+class NumberedLock:
+    """One of the keepers' further locks. Implements `lock.Locking`, and `lock.Lock` once taken.
+
+    It only shows that a command runs, so one keeper is enough. It is taken only by the holder of
+    the stack's lock.
+    """
+
+    def __init__(self, keepers: Callable[[], Mapping[str, Send]], number: str) -> None:
+        self._keepers, self._number = keepers, number
+        self._lease: Lease | None = None
+        self._answers: Answers = {}
+        self._asked_at = -math.inf
+
+    def _senders(self) -> dict[str, Send]:
+        def numbered(send: Send, arguments: Sequence[str], text: str) -> str:
+            return send((f"{arguments[0]}:{self._number}", *arguments[1:]), text)
+
+        return {name: partial(numbered, send) for name, send in self._keepers().items()}
+
+    def _read(self) -> Answers:
+        senders = self._senders()
+        self._answers = ask_all(
+            senders,
+            ("read",),
+            enough=lambda answers: is_quorum(answered(answers), senders),
+            seconds=LOOK_SECONDS,
+        )
+        self._asked_at = time.monotonic()
+        return self._answers
+
+    def take(self, holder: Holder) -> NumberedLock | None:
+        """Take it from whoever had it before; None if no keeper grants it."""
+        alive = answered(self._read())
+        epoch = 1 + max((answer.epoch for answer in alive.values()), default=0)
+        lease = Lease(secrets.token_hex(8), epoch, holder, {one.token for one in alive.values()})
+        locked = answered(lease.take(self._senders(), alive))
+        if not any(answer.grants(lease.token) for answer in locked.values()):
+            lease.end()
+            return None
+        self._lease = lease
+        return self
+
+    def holder(self) -> Holder | None:
+        """Who holds it, unless that process is known to be dead."""
+        is_fresh = time.monotonic() - self._asked_at < FRESH_SECONDS
+        held = active_lock(self._answers if is_fresh else self._read())
+        return held.holder if held and held.holder and not held.holder.has_ended else None
+
+    def is_free(self) -> bool:
+        """Whether no keeper that answers shows a holder."""
+        return self.holder() is None
+
+    def force(self) -> None:
+        """End it on the keepers that answer."""
+        ask_all(self._senders(), ("release",), seconds=LOOK_SECONDS)
+
+    def still_held(self) -> bool:
+        """Whether no keeper has refused to renew it."""
+        return self._lease is not None and not self._lease.is_taken_away()
+
+    def release(self) -> None:
+        """End the lease."""
+        if self._lease is not None:
+            self._lease.end()
+        self._lease, self._asked_at = None, -math.inf
 
 
 def _lacks_copy(answer: Answer | PgsteadError | None, copy: Copy | None) -> bool:

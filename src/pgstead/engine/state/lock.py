@@ -40,7 +40,7 @@ class LockableState(Protocol):
         """The stack's name."""
 
     @property
-    def locking(self) -> Locking | None:
+    def locking(self) -> OwnLocking | None:
         """The state's own lock, if it does not use the database's."""
 
 
@@ -59,6 +59,11 @@ class Holder:
             f"`{self.command}` (pid {self.pid}, {self.user}@{self.host}), "
             f"since {self.since:%Y-%m-%d %H:%M:%S} UTC"
         )
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its process is known to be dead, which only its own computer can tell."""
+        return self.host == socket.gethostname() and not _is_running(self.pid)
 
     def as_dict(self) -> dict[str, str | int]:
         """JSON scalars, to be read by `from_dict`."""
@@ -111,6 +116,13 @@ class Locking(Protocol):
         """Take the lock away from its holder."""
 
 
+class OwnLocking(Locking, Protocol):
+    """The way of locking a state that does not use the database's."""
+
+    def numbered(self, number: str) -> Locking:
+        """One of the stack's further locks."""
+
+
 def locking_for(database: Database, stack: str) -> Locking:
     """The way of locking that suits the database."""
     if database.kind == "postgresql":
@@ -122,17 +134,28 @@ def _locking(state: LockableState) -> Locking:
     return state.locking or locking_for(state.database, state.stack)
 
 
+def numbered(state: LockableState, number: str) -> Locking:
+    """One of the stack's further locks (`command_lock`). No stack can have its name."""
+    if state.locking is not None:
+        return state.locking.numbered(number)
+    return locking_for(state.database, f"{state.stack}+{number}")
+
+
+def take(state: LockableState, holder: Holder) -> Lock | None:
+    """Take the stack's lock; None while another process holds it."""
+    with state.database.explained():
+        return _locking(state).take(holder)
+
+
 @contextlib.contextmanager
 def lock(state: LockableState, command: str) -> Iterator[Lock]:
     """Hold the stack's lock for `command`, e.g. "up".
 
     Raises `StateError` that says who else holds it since when.
     """
-    locking = _locking(state)
-    with state.database.explained():
-        taken = locking.take(this_process(command))
+    taken = take(state, this_process(command))
     if taken is None:
-        raise _refusal(state.stack, locking.holder(), leased=state.locking is not None)
+        raise refusal(state)
     try:
         yield taken
     finally:
@@ -170,13 +193,21 @@ def force_unlock(state: LockableState) -> Holder | None:
 def check_held(held: Lock) -> None:
     """Raise `StateError` if the lock was lost; to be called between steps."""
     if not held.still_held():
-        raise StateError(
-            "lost the lock on the state: its connection broke, or somebody removed it",
-            hint="run the same command again; what was done so far is recorded",
-        )
+        raise lost()
 
 
-def _refusal(stack: str, holder: Holder | None, *, leased: bool) -> StateError:
+def lost() -> StateError:
+    """The error of a command that no longer has its lock."""
+    return StateError(
+        "lost the lock on the state: its connection broke, or somebody removed it",
+        hint="run the same command again; what was done so far is recorded",
+    )
+
+
+def refusal(state: LockableState, holder: Holder | None = None) -> StateError:
+    """The error of a command that has to wait for that holder, or for the lock's."""
+    stack, leased = state.stack, state.locking is not None
+    holder = holder or _locking(state).holder()
     if holder is None:
         return StateError(
             f"another command is changing the stack {stack!r}",
@@ -226,8 +257,7 @@ class FileLocking:
             holder = Holder.from_dict(json.loads(self._path.read_text(encoding="utf-8")))
         except (OSError, ValueError, KeyError, TypeError):
             return None
-        here = holder.host == socket.gethostname()
-        return None if here and not _is_running(holder.pid) else holder
+        return None if holder.has_ended else holder
 
     def is_free(self) -> bool:
         """Whether a shared lock on the file can be taken."""

@@ -25,20 +25,23 @@ from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state import keepers as keeping
 from pgstead.engine.state.copies import Copy, Label, Serial, Version, new_lineage, seal
 from pgstead.engine.state.export import PASSPHRASE, put_content
-from pgstead.engine.state.keepers import LEASE_SECONDS, Answers, Lease, Send, answered
+from pgstead.engine.state.keepers import (
+    FRESH_SECONDS,
+    LEASE_SECONDS,
+    LOOK_SECONDS,
+    Answers,
+    Lease,
+    NumberedLock,
+    Send,
+    answered,
+)
 from pgstead.engine.state.lock import FileLocking, Holder, Lock
 from pgstead.engine.state.snapshot import take_snapshot
 from pgstead.engine.state.store import State
 from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachable
 
-LOOK_SECONDS = 10.0
-"""How long a read-only command waits for the machines, if it has a working copy."""
-
 LOOK_SHARE = 0.4
 """The share of its deadline that a command with a working copy spends on the keepers."""
-
-FRESH_SECONDS = 5.0
-"""How long the keepers' answers about the lock are cached."""
 
 _REMEMBERED_TOKENS = 4
 """Tokens of earlier commands are remembered, to take over a lock that they left behind."""
@@ -97,7 +100,7 @@ def needs_passphrase(stack: str, *, tried: bool) -> NeedsPassphrase:
 
 @dataclass
 class Sharing:
-    """Keeps `state` and the copies on the machines the same. Implements `lock.Locking`.
+    """Keeps `state` and the copies on the machines the same. Implements `lock.OwnLocking`.
 
     `given` are passphrases to try, and `chosen` is the one in the stack file. In an `emergency`, a
     command gets the lock without a quorum. Until `stores` is set, nothing is sent to the machines.
@@ -128,6 +131,7 @@ class Sharing:
     _dirty: bool = False
     _withdrawn: bool = False
     _announced: tuple[object, ...] = ()
+    _numbered: dict[str, NumberedLock] = field(default_factory=dict)
     _guard: threading.RLock = field(default_factory=threading.RLock)
 
     # -- reading
@@ -305,6 +309,10 @@ class Sharing:
         """End the lock, here and on the machines that answer."""
         self._file_locking.force()
         self._answers = keeping.ask_all(self._ways, ("release",))
+
+    def numbered(self, number: str) -> NumberedLock:
+        """One of the further locks on the machines."""
+        return self._numbered.setdefault(number, NumberedLock(lambda: self._ways, number))
 
     def _active_lock(self) -> keeping.Answer | None:
         with self._guard:

@@ -12,6 +12,7 @@ import sqlalchemy as sa
 
 from pgstead.engine.resource import Recorded
 from pgstead.engine.state import tables
+from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.database import Database
 from pgstead.engine.state.history import History, timestamp
 from pgstead.engine.state.home import Home
@@ -97,6 +98,10 @@ class State(History):
         self.stack_id, self.path = stack_id, database.path
         self._upsert = _upsert(database)
         self._update_stack = sa.update(stacks).where(stacks.c.name == stack)
+
+    def is_idle(self) -> bool:
+        """Whether no command works on the stack, with its lock or without."""
+        return super().is_idle() and not long_commands(self)
 
     def home(self) -> Home | None:
         """Where the state belongs (`engine.state.home`); None if that was never recorded."""

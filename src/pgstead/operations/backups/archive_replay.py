@@ -66,6 +66,7 @@ def replay_archive(
         say(f"replay the archive on {machine}")
         _follow(session, scope, machine, own, archive)
         return
+    session.journal.must_not_restore(machine)
     backups, end = archive.usable_backups(), archive.end
     labels, wal = tuple(backup.label for backup in backups), end.position - backups[0].first
     session.journal.replaying.write(

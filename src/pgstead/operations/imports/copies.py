@@ -7,7 +7,7 @@ application can write to an incomplete copy, and none of the user's databases is
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 
 from pgstead.agent.common.units import counted, some
 from pgstead.clusters.backups.calls import LONGEST
@@ -16,7 +16,7 @@ from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import Database
 from pgstead.errors import Refused
 from pgstead.operations.imports import checks, logins, restore
-from pgstead.operations.imports.record import Moving
+from pgstead.operations.imports.record import Moving, Stage
 from pgstead.operations.imports.restore import has_database
 from pgstead.operations.imports.run import Pair, Run
 from pgstead.waiting import waiting_for
@@ -102,10 +102,11 @@ class Copies(Run):
                 schema = self._schema_to_copy(source, moving)
             with ends.copy(moving.own) as copy:
                 steps = restore.Restore(ends, moving.source, copy, derived)
-                self.say(f"{moving.source}: dump, and restore the schema")
-                steps.dump(source, snapshot)
-                self.say(f"{moving.source}: restore rows and indexes")
-                steps.load(extensions.owners(source))
+                with ends.session.unlocked():
+                    self.say(f"{moving.source}: dump, and restore the schema")
+                    steps.dump(source, snapshot)
+                    self.say(f"{moving.source}: restore rows and indexes")
+                    steps.load(extensions.owners(source))
                 differing = schema.differences(catalog.schema(copy))
                 if differing := differing or extensions.other_operators(source, copy):
                     raise Refused(
@@ -149,13 +150,15 @@ class Copies(Run):
             return "the source has lost the import's slot"
         replication.follow(copy, moving.own, self.ends.subscribed(moving.source))
         self.say(f"{moving.source}: catch up, and compare {counted(len(followed), 'table')}")
-        try:
-            replication.catch_up(source, copy, moving.own)
-        except replication.Stalled:
-            if self.ends.here.value(TIMELINE) == moving.timeline:
-                raise
-            return "it has lost changes in a failover"
-        return self._compare(pair, [table for table in tables if table.name in followed])
+        # A closed source must not wait for the lock.
+        with self.ends.session.unlocked() if self.record.stage is Stage.COPYING else nullcontext():
+            try:
+                replication.catch_up(source, copy, moving.own)
+            except replication.Stalled:
+                if self.ends.here.value(TIMELINE) == moving.timeline:
+                    raise
+                return "it has lost changes in a failover"
+            return self._compare(pair, [table for table in tables if table.name in followed])
 
     def _compare(self, pair: Pair, tables: list[Table]) -> str:
         moving, source, copy = pair.moving, pair.source, pair.copy

@@ -47,7 +47,8 @@ def check(
         ends = Ends(session, url)
         checked, record = checks.check(ends, databases, offline=offline)
         if not checked.problems:
-            outcome = rehearsal.rehearse(ends, record.databases, trusted=trusted)
+            with session.unlocked():
+                outcome = rehearsal.rehearse(ends, record.databases, trusted=trusted)
             checked.problems += outcome.problems
             checked.notes += outcome.notes
         return checked
@@ -75,7 +76,8 @@ def start(
             if not accept(checked):
                 return None
             say("rehearse the copy, without rows")
-            outcome = rehearsal.rehearse(ends, record.databases, trusted=True)
+            with session.unlocked():
+                outcome = rehearsal.rehearse(ends, record.databases, trusted=True)
             _refuse(outcome.problems)
             notes = outcome.notes
             ends.remember_source()

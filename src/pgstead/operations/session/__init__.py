@@ -7,7 +7,7 @@ Read `Session` from top to bottom to see how a stack file becomes machines, and 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from pathlib import Path
@@ -20,7 +20,8 @@ from pgstead.clusters.postgres import spared
 from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.secrets.materials import BACKUP_DEFAULTS, BACKUP_KEY, RECOVERY, StoredMaterials
 from pgstead.engine.secrets.vault import Vault
-from pgstead.engine.state.lock import check_held, is_free, lock
+from pgstead.engine.state.command_lock import CommandLock
+from pgstead.engine.state.lock import check_held, is_free, refusal
 from pgstead.engine.state.store import State
 from pgstead.errors import (
     ClientError,
@@ -44,6 +45,7 @@ from pgstead.operations.session.commands import (
     UPGRADE,
     Rules,
     rules_of,
+    waits_for,
 )
 from pgstead.operations.session.holds import Holds
 from pgstead.operations.session.ownership import Ownership
@@ -58,7 +60,7 @@ if TYPE_CHECKING:
     from pgstead.engine.addresses import Allocate
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
     from pgstead.engine.secrets.keys import KeyPlace
-    from pgstead.engine.state.lock import Lock
+    from pgstead.engine.state.lock import Holder, Lock
     from pgstead.engine.state.sharing import Sharing
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember
@@ -391,7 +393,26 @@ class Session:
     @property
     def is_idle(self) -> bool:
         """Whether no command works on the stack: what one left undone stays so."""
+        return self.held is None and self.state.is_idle()
+
+    @property
+    def is_unlocked(self) -> bool:
+        """Whether no command changes the machines now. One may be waiting for a copy."""
         return self.held is None and is_free(self.state)
+
+    @property
+    def long_commands(self) -> tuple[Holder, ...]:
+        """The commands that were in a long step when this one began beside them."""
+        others = self.held.others if isinstance(self.held, CommandLock) else ()
+        return tuple(other.holder for other in others)
+
+    def unlocked(self) -> AbstractContextManager[None]:
+        """Leave the state's lock to repairs, during long work that writes nothing to the state."""
+        return self.held.unlocked() if isinstance(self.held, CommandLock) else nullcontext()
+
+    def locked(self) -> AbstractContextManager[None]:
+        """Keep the state's lock, although work in another thread is `unlocked`."""
+        return self.held.locked() if isinstance(self.held, CommandLock) else nullcontext()
 
     def check_held(self) -> None:
         """Raise `StateError` if the lock was lost, e.g. with its database connection."""
@@ -511,7 +532,11 @@ def open_session(
             stack, file, command=command, machines=machines, passphrases=passphrases
         )
         closing.callback(state.close)
-        held = closing.enter_context(lock(state, command)) if command else None
+        held = None
+        if command:
+            held = CommandLock(state, command, follows_plan=rules.follows_plan)
+            held.take(lambda holder: waits_for(command, holder.command))
+            closing.callback(held.release)
         session = Session(file, stack, state, held, sharing=sharing)
         closing.enter_context(session.closing)
         if rules.refuses_copy or (sharing and sharing.is_stored):
@@ -529,10 +554,14 @@ def open_session(
 
 def _prepare(session: Session, command: str, rules: Rules) -> None:
     """Refuse a command that has to wait, and repair a drill's damage."""
+    for other in session.long_commands:
+        if command not in rules_of(other.command).admits:
+            raise refusal(session.state, other)
     if session.ownership.original is None:
         take_over(session.state, session.client_folder)
     if rules.changes_machines:
-        session.journal.must_be_finished(command)
+        running = [other.command for other in session.long_commands]
+        session.journal.must_be_finished(command, running=running)
     if rules.needs_all_hosts and (hosts := session.state.maintenance()):
         raise in_maintenance(session.file, next(iter(hosts)))
     if rules.changes_machines and session.journal.has_damage:

@@ -10,6 +10,13 @@ ETCD_RESTORE = "etcd restore"
 RESTORE = "restore"
 UPGRADE = "upgrade"
 
+FAILOVER = "failover"
+
+REPAIRS = frozenset({FAILOVER, "rebuild", "start", "up", "etcd recover", "etcd defrag"})
+"""The commands that may run beside another one's long step."""
+
+_MOSTLY_UNLOCKED = frozenset({"import", "rebuild", "reindex", RESTORE})
+
 STATE_PREFIX = "state "
 """The beginning of all commands that work on the state and leave the machines alone."""
 
@@ -26,6 +33,10 @@ class Rules:
     """Damage that ends with the machines is not repaired, and no timeout is explained."""
     needs_all_hosts: bool = False
     """The command is refused while a host is in maintenance."""
+    admits: frozenset[str] = REPAIRS
+    """The commands that may run during its long steps."""
+    follows_plan: bool = True
+    """After a long step, it stops if another command has changed the recorded resources."""
 
 
 _READ_ONLY = Rules(refuses_copy=False, changes_machines=False)
@@ -36,10 +47,19 @@ _RULES = {
     DRILL: Rules(needs_all_hosts=True),
     ETCD_RESTORE: Rules(needs_all_hosts=True),
     RESTORE: Rules(needs_all_hosts=True),
+    UPGRADE: Rules(admits=frozenset({FAILOVER})),
+    "import": Rules(follows_plan=False),
+    "rebuild": Rules(follows_plan=False),
+    "reindex": Rules(follows_plan=False),
     "state export": _ALLOWED_ON_COPY,
     "state moved": _ALLOWED_ON_COPY,
     "state new": _ALLOWED_ON_COPY,
 }
+
+
+def waits_for(command: str, holder: str) -> bool:
+    """Whether a command waits a while for the lock, where others are refused at once."""
+    return command == FAILOVER or (command in REPAIRS and holder in _MOSTLY_UNLOCKED)
 
 
 def rules_of(command: str | None) -> Rules:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from pgstead import spec
 from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.export import (
     Imported,
     export_state,
@@ -107,8 +108,12 @@ def unlock(file: Path, *, accept: Callable[[str], bool]) -> bool:
     """Remove the lock of a command that hangs; False if there was none, or the user declined."""
     state, _ = open_stack_state(spec.load(file), file)
     with closing(state):
-        holder = holder_of(state)
-        if is_free(state) or not accept(str(holder or "an unknown holder")):
+        others = long_commands(state)
+        holders = [] if is_free(state) else [holder_of(state) or "an unknown holder"]
+        holders += (other.holder for other in others)
+        if not holders or not accept("; ".join(dict.fromkeys(map(str, holders)))):
             return False
         force_unlock(state)
+        for other in others:
+            other.locking.force()
         return True

@@ -18,6 +18,7 @@ from typing import Generic, TypeVar
 
 from pgstead import deadline
 from pgstead.agent.alerts.finding import Finding
+from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
 from pgstead.operations.results import Status
@@ -235,7 +236,8 @@ class Watcher:
 
     def _ask(self, number: int) -> Look:
         opened = self._open()
-        earlier, changing = opened.known, holder_of(opened.session.state)
+        earlier, state = opened.known, opened.session.state
+        changing = holder_of(state) or next((one.holder for one in long_commands(state)), None)
         seen = status(opened.session, conditions=False, earlier=earlier)
         opened.usable = True
         if opened.mistake:

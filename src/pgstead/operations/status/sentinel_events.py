@@ -41,7 +41,7 @@ def without_etcd(session: Session) -> dict[str, str]:
             if event.situation is Situation.NO_QUORUM
         }
 
-    if not reasons() or not session.is_idle:
+    if not reasons() or not session.is_unlocked:
         return {}
     what = "the sentinel to reach etcd"
     return latest(reasons, operator.not_, deadline=_RETURNING, interval=(0.2, 0.5), what=what)

@@ -1,0 +1,108 @@
+"""Repairs run beside a command's long step, and other commands do not."""
+
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from pgstead.engine.resource import Recorded
+from pgstead.engine.state.lock import is_free
+from pgstead.errors import Refused, StateError
+from pgstead.operations.session import open_session
+from pgstead.operations.session.commands import REPAIRS
+from pgstead.operations.state import transfer
+from pgstead.operations.up import up
+from support.asking import ASKING
+from support.records import released_record
+
+STACK = """
+name: shop
+platform: {kind: memory}
+cluster: {postgres: {members: 1}, etcd: {members: 1}}
+"""
+
+
+@pytest.fixture
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK)
+    up(file, ASKING)
+    return file
+
+
+def begins(file: Path, command: str) -> None:
+    with open_session(file, command=command):
+        pass
+
+
+def test_only_repairs_run_beside_a_long_step(file: Path) -> None:
+    with open_session(file, command="import") as importing:
+        with importing.unlocked():
+            for command in REPAIRS:
+                begins(file, command)
+            for command in ("import", "destroy", "restore", "switchover", "state rekey"):
+                with pytest.raises(StateError, match=r"changing the stack 'shop': `import` \(pid"):
+                    begins(file, command)
+            with open_session(file) as looking:
+                assert not looking.is_idle
+        assert not is_free(importing.state)
+    with open_session(file) as looking:
+        assert looking.is_idle
+        assert looking.state.journal() == {}
+
+
+def test_a_failover_runs_beside_two_long_steps(file: Path) -> None:
+    with ExitStack() as running:
+        for command in ("reindex", "rebuild"):
+            session = running.enter_context(open_session(file, command=command))
+            running.enter_context(session.unlocked())
+        with open_session(file, command="failover") as failover:
+            assert [one.command for one in failover.long_commands] == ["reindex", "rebuild"]
+
+
+def test_a_restore_blocks_repairs_only_once_it_was_interrupted(file: Path) -> None:
+    with open_session(file, command="restore") as restoring:
+        restoring.journal.entry("restore").write(released_record("restore"))
+        with restoring.unlocked():
+            up(file, ASKING)
+            file.write_text(
+                STACK.replace("members: 1}, etcd", "roles: {late: {}}, members: 1}, etcd")
+            )
+            with pytest.raises(StateError, match="`restore`"):
+                up(file, ASKING)
+    with pytest.raises(Refused, match="was interrupted"):
+        up(file, ASKING)
+
+
+def test_a_plan_is_given_up_if_another_command_has_changed_the_records(file: Path) -> None:
+    def change_them() -> None:
+        with first.unlocked(), open_session(file, command="up") as second:
+            second.state.record(Recorded("machine.new", "machine", {}))
+
+    with open_session(file, command="up") as first:
+        with first.unlocked():
+            up(file, ASKING)
+        with pytest.raises(StateError, match="has changed the stack meanwhile"):
+            change_them()
+
+
+def test_the_lock_is_free_only_while_all_work_waits(file: Path) -> None:
+    with open_session(file, command="up") as session, ExitStack() as other_work:
+        other_work.enter_context(session.locked())
+        with session.locked(), session.unlocked():
+            assert not is_free(session.state)
+            other_work.close()
+            assert is_free(session.state)
+            session.state.note("anything", 1)
+            assert not is_free(session.state)
+
+
+def test_unlock_ends_a_long_command_at_its_next_write(file: Path) -> None:
+    def unlock() -> None:
+        with session.unlocked():
+            assert transfer.unlock(file, accept=lambda holder: holder.startswith("`reindex`"))
+            begins(file, "destroy")
+
+    with open_session(file, command="reindex") as session, pytest.raises(StateError, match="lost"):
+        unlock()
