@@ -57,11 +57,13 @@ def start(lab: Lab) -> None:
 def test_the_hold_is_there_whenever_etcd_can_keep_it(lab: Lab) -> None:
     with holds.held(client(lab), KEY, "nobody"):
         pass  # without etcd, a command works as before
-    with holds.held(client(lab), KEY, "up", expected=False):
+    with holds.held(client(lab), KEY, "up", expected=False) as change:
         start(lab)
         awaited(client(lab), "up")
         it_comes_back_when_it_is_deleted_or_etcd_is_recreated(lab)
         it_comes_back_once_etcd_asks_for_a_login(lab)
+        change("another machine")
+        awaited(client(lab), "another machine")
     awaited(client(lab))
     it_takes_over_from_a_killed_command_while_a_member_hangs(lab)
 

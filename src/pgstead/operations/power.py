@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -102,7 +102,8 @@ def _stoppable(work: Callable[[], None], names: tuple[str, ...], tell: Tell) -> 
 def started(session: Session, names: tuple[str, ...]) -> None:
     """Start machines, etcd first, and wait as `start` does."""
     _in_order(session.platform.start, _layers(session, names))
-    await_serving(session, names)
+    with session.unlocked() if session.long_commands else nullcontext():  # one may be a copy
+        await_serving(session, names)
 
 
 def _named(session: Session, machine: str | None) -> tuple[str, ...]:

@@ -213,7 +213,8 @@ def _carried_out(
         # No step of the plan checks the health of what was started again.
         is_repair = new_etcd or any(change.phase is Phase.REPAIR for change in made.pending)
         if is_repair and session.platform.has_servers:
-            await_serving(session, _in_sight(session, made))
+            with session.unlocked():  # a member may have hours of WAL to replay
+                await_serving(session, _in_sight(session, made))
         await_logins(session.live_groups, session.materials.server_passwords)
         ready = time.monotonic() - began
         written = first.wait() if first else None

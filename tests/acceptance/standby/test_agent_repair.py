@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.agent.daemon.keys import HOLD_KEY, REPAIR_KEY
+from pgstead.agent.daemon.keys import HELD_KEYS, HOLD_KEY, REPAIR_KEY
 from pgstead.agent.daemon.main import load_agent
 from pgstead.agent.repair.decision import MOST_COPIES
 from support.members import eventually, members, session_of
@@ -61,12 +61,15 @@ def nothing_is_copied_while_others_are_at_work(stack: Stack, name: str, one: Rep
     etcd.write({HOLD_KEY: "up"})
     leader.patch_config({"pause": None})
     looks_again(one)
-    etcd.write({REPAIR_KEY: "another"}, delete=[HOLD_KEY])
+    etcd.write({f"{HELD_KEYS}1": f"etcd-1 {name}"}, delete=[HOLD_KEY])
+    looks_again(one)
+    etcd.write({REPAIR_KEY: "another", f"{HELD_KEYS}1": "etcd-1"})
     looks_again(one)
     assert mark.exists()
     etcd.write(delete=[REPAIR_KEY])
-    etcd.close()
     one.says(f"{name} is copied again from")
+    etcd.write(delete=[f"{HELD_KEYS}1"])
+    etcd.close()
     one.kill()
     eventually(lambda: not mark.exists(), SECONDS)
     stack.up()

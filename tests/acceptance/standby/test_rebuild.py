@@ -2,13 +2,19 @@
 
 import os
 import signal
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from pgstead.agent.patroni.skipped_timelines import write_placeholders
+from pgstead.agent.rebuild.conditions import Rebuild, RebuildVerdict
 from pgstead.clusters.groups import group
+from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni import rebuild_steps
+from pgstead.engine.resource import Step
+from pgstead.errors import NotReady
 from support.killed import killed_at_every_step
 from support.members import eventually, kill, members, session_of
 from support.repair_agent import repair_agent, settings_of
@@ -56,6 +62,30 @@ def test_a_server_starts_after_a_promotion_that_broke_off_before_its_timeline(st
         history.chmod(0o644)
     stack.run("start", str(stack.file), standby)
     nothing_is_left_to_do(stack)
+
+
+@pytest.mark.guards_data
+def test_a_standby_that_has_become_the_leader_is_neither_wiped_nor_stopped(stack: Stack) -> None:
+    leader, standby = leader_and_standby(stack)
+    stopped: list[str] = []
+    with session_of(stack) as session:
+        (scope,) = group(session.machines).patroni.values()
+        found = rebuild_steps.examine(session.platform, scope, standby, named=True)
+        found = replace(found, verdict=RebuildVerdict(Rebuild.COPY, "the leader has everything"))
+        *_, wipe, _ = rebuild_steps.steps(session.platform, scope, found)
+        machines = session.providers["machine"]
+        assert isinstance(machines, MachineProvider)
+        restart = Step("restart", partial(stopped.append, standby), stops="patroni")
+        steps = machines.disturbed(standby, iter([restart]))
+        stop = next(step for step in steps if step.stops)
+        assert stop.holds is None  # so only its own machine is held
+        stack.run("switchover", str(stack.file), "--yes")
+        for step in (wipe, stop):
+            with pytest.raises(NotReady, match=f"{leader} no longer leads"):
+                step.run()
+    assert not stopped
+    nothing_is_left_to_do(stack)
+    assert stack.leader() == standby
 
 
 def damage_the_standby(stack: Stack) -> str:
