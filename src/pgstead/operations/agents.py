@@ -129,7 +129,7 @@ def await_reports(session: Session, plan: Plan) -> None:
 def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
     """The status with its agents, their problems, and their `last` events.
 
-    An agent is no problem of its own on a member that is down, or while a command is at work.
+    An agent is no problem of its own on a member that is down, or while a command has the lock.
     """
     healthy = {one.machine for one in status.members if one.healthy}
     judged = (

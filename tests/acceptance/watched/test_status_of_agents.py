@@ -10,7 +10,7 @@ import pytest
 
 from acceptance.test_standalone import server
 from pgstead.agent import PACKAGES
-from pgstead.agent.daemon.keys import HOLD_KEY
+from pgstead.agent.daemon.keys import HELD_KEYS, HOLD_KEY
 from pgstead.clusters import agents
 from pgstead.clusters.groups import group
 from pgstead.operations import power
@@ -70,18 +70,19 @@ def test_a_command_holds_only_agents_that_act(
     with session_of(cluster) as session:
         groups = group(session.machines)
         (scope,) = groups.patroni.values()
-        etcd, key = agents.etcd_of(groups, scope), scope.prefix + HOLD_KEY
+        etcd, key = agents.etcd_of(groups, scope), scope.prefix + HELD_KEYS
         seen: list[list[str]] = []
 
         def work(_session: Session, _names: tuple[str, ...]) -> None:
-            seen.append([one.value.partition(" (")[0] for one in etcd.range(key)])
+            assert not etcd.range(scope.prefix + HOLD_KEY)
+            seen.append([one.value for one in etcd.range(key)])
 
         monkeypatch.setattr(power, "started", work)
         power.start(cluster.file, None)
         monkeypatch.setattr(agents, "ACTING", frozenset(agents.tasks_of(session.machine(NAMES[0]))))
         monkeypatch.setattr("pgstead.clusters.holds.PATIENCE", 30.0)  # for a busy machine
-        power.start(cluster.file, None)
-    assert seen == [[], ["`pgstead start`"]]
+        power.start(cluster.file, NAMES[0])
+    assert seen == [[], [NAMES[0]]]
     assert etcd.range(key) == ()
 
 
