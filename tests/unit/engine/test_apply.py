@@ -105,6 +105,19 @@ def test_what_is_made_is_there_and_recorded_in_order() -> None:
     assert not run(stack(), world, journal).order
 
 
+def test_a_change_holds_only_its_own_machine_and_nothing_in_the_end() -> None:
+    provider, desired = MemoryProvider(World()), stack(1)
+    held: list[tuple[str, tuple[str, ...]]] = []
+    plan = make_plan(desired, {}, provider.observe(targets(desired, Journal())))
+    providers = {"machine": provider, "etcd": provider}
+    apply(plan, Run(providers, Journal(), Watcher(), hold=lambda *what: held.append(what)))
+    assert [*dict.fromkeys(held)] == [
+        ("machine.m0", ("m0",)),
+        ("machine.m0", ()),
+        ("etcd.main", ()),
+    ]
+
+
 def scenarios() -> Mapping[str, tuple[list[Resource], list[Resource]]]:
     return {
         "up": ([], stack()),

@@ -131,7 +131,7 @@ class Sharing:
     _dirty: bool = False
     _withdrawn: bool = False
     _announced: tuple[object, ...] = ()
-    _numbered: dict[str, NumberedLock] = field(default_factory=dict)
+    _numbered: dict[str, NumberedLock] = field(default_factory=dict, init=False)
     _guard: threading.RLock = field(default_factory=threading.RLock)
 
     # -- reading
