@@ -303,12 +303,20 @@ def _stop(
         for scope, member in _members(groups, tuple(layer)):
             yield from patroni_steps.make_rest(scope, member.name)  # the drain may have been long
         for name in layer:
-            stop = partial(stop_machine, session.platform, groups, name)
-            is_etcd = any(name in cluster.members for cluster in groups.etcd.values())
-            yield Step(f"stop {name}", stop, holds=WHOLE_CLUSTER if is_etcd else None)
+            yield _stop_machine(session, groups, name)
             if balancer and name == balancer.name:
                 yield Step(f"end the drain of {name}", balancer.end)
     draining.close()
+
+
+def _stop_machine(session: Session, groups: Groups, name: str) -> Step:
+    """A member writes a checkpoint first, during which the leader may fail."""
+    stop = partial(stop_machine, session.platform, groups, name)
+    for scope, member in _members(groups, (name,)):
+        leader = patroni_view.leader(scope)
+        stop = partial(stop, partial(patroni_steps.confirm_leader, scope, member.name, leader))
+    is_etcd = any(name in cluster.members for cluster in groups.etcd.values())
+    return Step(f"stop {name}", stop, holds=WHOLE_CLUSTER if is_etcd else None)
 
 
 def _drain(

@@ -11,9 +11,9 @@ replaces machines that pgstead cannot log in to.
 from __future__ import annotations
 
 import signal
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from functools import partial
 
 from pgstead.clusters.drain import drained
 from pgstead.clusters.etcd.view import look
@@ -30,15 +30,22 @@ from pgstead.platforms.base import Platform
 ETCD = "etcd"
 
 
-def stop_machine(platform: Platform, groups: Groups, machine: str) -> None:
-    """Stop any one machine while the rest of its stack serves."""
+def stop_machine(
+    platform: Platform, groups: Groups, machine: str, confirm: Callable[[], None] = lambda: None
+) -> None:
+    """Stop any one machine while the rest of its stack serves, unless `confirm` raises at last."""
+
+    def stop() -> None:
+        confirm()
+        platform.stop(machine)
+
     member = groups.machines[machine].membership
     if isinstance(member, EtcdMember):
         _kill(platform, groups.etcd[member.cluster], machine)
     with ExitStack() as meanwhile:
         if isinstance(member, PatroniMember):
             meanwhile.enter_context(drained(groups.patroni[member.scope], member.name))
-        stop_cleanly(groups, machine, partial(platform.stop, machine))
+        stop_cleanly(groups, machine, stop)
 
 
 def holds_of_stop(groups: Groups, machine: str) -> tuple[str, ...]:

@@ -45,12 +45,13 @@ from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
 from pgstead.reach.base import Finished, Reach, as_user, real_path
 from pgstead.reach.work import DELETING, run_patiently
-from pgstead.waiting import AGAIN, wait
+from pgstead.waiting import AGAIN, latest, wait
 
 SILENCE = 600.0
 """Seconds without progress after which the wait for a new copy ends."""
 
-_CONFIRM_SECONDS = 5.0
+_LEADER_SECONDS = 30.0
+"""For a busy leader to say that it still leads."""
 
 _REPOSITORY_SECONDS = 30
 """For a repository to say whether it has a segment. Without an answer, nothing is copied."""
@@ -292,19 +293,17 @@ def _copy(platform: Platform, scope: PatroniScope, found: Examined) -> None:
 
 def _confirm_leader(scope: PatroniScope, found: Examined) -> None:
     """The verdict holds for one leader. Without it, a failover may need this member's data."""
-    leader = scope.members.get(scope.machine_of(found.leader) or "")
-
-    def still_leads() -> bool:
-        status = leader and status_of(leader)
-        return bool(status and status.role in (*LEADER, "primary"))
-
-    try:
-        wait(still_leads, deadline=_CONFIRM_SECONDS, what=f"{found.leader} to answer as the leader")
-    except NotReady:
+    machine = scope.machine_of(found.leader)
+    if machine is None:  # it has left the stack file; Patroni itself never wipes a leader
+        return
+    ask = partial(status_of, scope.members[machine])
+    what = f"{found.leader} to answer"
+    status = latest(ask, bool, deadline=_LEADER_SECONDS, interval=(0.2, 1.0), what=what)
+    if status is None or status.role not in (*LEADER, "primary"):
         raise NotReady(
             f"{found.leader} no longer leads, so the data of {found.member.name} was not removed",
             hint=AGAIN,
-        ) from None
+        )
 
 
 def wait_copied(scope: PatroniScope, member: PatroniMember, words: Callable[[], str]) -> None:

@@ -191,7 +191,9 @@ def confirm_leader(scope: PatroniScope, name: str, leader: str | None) -> None:
     """
     if leader is None:
         return
-    now = latest(partial(patroni_view.leader, scope), bool, deadline=5.0, interval=(0.2, 1.0))
+    now = latest(
+        partial(patroni_view.leader, scope), bool, deadline=_round(scope), interval=(0.2, 1.0)
+    )
     if now != leader:
         raise NotReady(f"{leader} no longer leads, so {name} was not stopped", hint=HINT)
 
