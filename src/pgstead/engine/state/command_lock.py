@@ -170,11 +170,14 @@ class CommandLock:
             state.note(ENTRY, {**entries, number: self._entry})
         return True
 
+    def _is_taken(self) -> bool:
+        return self._taken is not None
+
     def _take_again(self) -> None:
-        if self._taken is not None:
+        if self._is_taken():  # without the guard: a shared state writes while it has its own
             return
         with self._guard:
-            if self._taken is not None or self._is_switching or self._own is None:
+            if self._is_taken() or self._is_switching or self._own is None:
                 return  # a shared state is written while it is locked or released
             self._is_switching = True
             try:

@@ -122,7 +122,8 @@ class Holds:
         """Hold these machines; gives a function that names others instead."""
         from pgstead.clusters import agents, holds  # noqa: PLC0415 - start-up time
 
-        own_key, changes, known = HELD_KEYS + secrets.token_hex(4), [], self._know_member_holds
+        own_key, known = HELD_KEYS + secrets.token_hex(4), self._know_member_holds
+        changes: list[Callable[[str], None]] = []
 
         def name_others(others: str) -> None:
             for change in changes:
