@@ -10,14 +10,16 @@ from __future__ import annotations
 import ast
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from functools import cache
 from itertools import accumulate
+from string import ascii_uppercase
 
 from pgstead.agent._package import module_of, text_of, with_imports
 
 _TEXT = re.compile(r"""#[^\n]*|"{3}.*?"{3}|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""", re.DOTALL)
 """A comment or a string. `tokenize` splits f-strings in some versions of Python only."""
+_WORD = re.compile(r"(?<![\w\\])\w+")
 _SPACES = re.compile(r' ?([^\w "]) ?')
 
 _LOADER = """\
@@ -44,19 +46,17 @@ def joined(
     verbs: tuple[str, ...] | None = None,
     keeps_lines: bool = False,
     inherits: bool = False,
-    never: str = "",
 ) -> str:
     """A program that imports those files and runs the last.
 
     With `verbs`, the table `VERBS` of the last file has only those entries. `keeps_lines` gives
     tracebacks the files' line numbers. It is not for a text that is installed, which would then
     change whenever a statement moves. A file that `inherits` the public names of those before it
-    does without most of its imports. `never` is a condition that is false wherever the text runs,
-    so the code below `if CONDITION:` and after `CONDITION and` is left out.
+    does without most of its imports, and has short names of its own.
     """
     main = names[-1]
     files = {
-        module_of(name): _File(text_of(name), verbs if name == main else None, never)
+        module_of(name): _File(text_of(name), verbs if name == main else None)
         for name in with_imports(*names)
     }
     for module, file in files.items():
@@ -70,6 +70,7 @@ def joined(
         _drop_inherited_imports(files)
         for file in files.values():
             _drop_lone_docstrings(file)
+            _abbreviate(file)
     codes = {module: file.code(keeps_lines=keeps_lines) for module, file in files.items()}
     loads = (
         f"_load({module!r}, {_quoted(code)}{', True' * (module == module_of(main))})\n"
@@ -82,8 +83,8 @@ def joined(
 class _File:
     """A file's statements, and which of them and of its names the program needs."""
 
-    def __init__(self, text: str, verbs: Collection[str] | None, never: str) -> None:
-        self.lines = _shortened(text, verbs, never).split("\n")
+    def __init__(self, text: str, verbs: Collection[str] | None) -> None:
+        self.lines = _shortened(text, verbs).split("\n")
         self.statements = ast.parse("\n".join(self.lines)).body
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
         for statement in self.statements:
@@ -137,6 +138,41 @@ def _drop_lone_docstrings(file: _File) -> None:
                 file.lines[body.lineno - 1] = " " * body.col_offset + "pass"
 
 
+def _abbreviate(file: _File) -> None:
+    """Number the file's private names, and give letters to the variables of each function.
+
+    A file gets the same ones in every program, so that programs are compressed together.
+    """
+    taken = _other_words(*file.statements, but=(ast.Name, ast.FunctionDef, ast.ClassDef))
+    private = (name for name in file.definitions if re.match("_[^_]", name) and name not in taken)
+    numbers = {name: f"_{number}" for number, name in enumerate(private)}
+    _rename(file, range(len(file.lines)), numbers)
+    tops = (top.body if isinstance(top, ast.ClassDef) else [top] for top in file.needed)
+    for function in (node for top in tops for node in top if isinstance(node, ast.FunctionDef)):
+        names = [node for node in ast.walk(function) if isinstance(node, ast.Name)]
+        names.sort(key=lambda name: (name.lineno, name.col_offset))
+        taken = _other_words(function, but=(ast.Name,)).union(file.definitions)
+        stored = dict.fromkeys(name.id for name in names if isinstance(name.ctx, ast.Store))
+        variables = (name for name in stored if len(name) > 1 and name not in taken)
+        _rename(file, _span(function), dict(zip(variables, ascii_uppercase, strict=False)))
+
+
+def _other_words(*trees: ast.AST, but: tuple[type[ast.AST], ...]) -> set[str]:
+    """Those of attributes, parameters, imports and texts, which others may know."""
+    nodes = [node for tree in trees for node in ast.walk(tree)]
+    docstrings = {id(vars(node)["value"]) for node in nodes if _is_docstring(node)}
+    others = (node for node in nodes if not isinstance(node, but) and id(node) not in docstrings)
+    texts = (
+        text for node in others for text in vars(node).values() if isinstance(text, str | bytes)
+    )
+    return set(re.findall(r"\w+", " ".join(map(str, texts))))
+
+
+def _rename(file: _File, lines: range, names: Mapping[str, str]) -> None:
+    for number in lines:
+        file.lines[number] = _WORD.sub(lambda word: names.get(word[0], word[0]), file.lines[number])
+
+
 def _is_run(statement: ast.stmt, *, named: bool, main: bool) -> bool:
     """Whether it does more than define names. A decorator in a `named` file may register a task."""
     if isinstance(statement, ast.If) and ast.unparse(statement.test) == "__name__ == '__main__'":
@@ -186,24 +222,19 @@ def _bound(alias: ast.alias) -> str:
     return alias.asname or alias.name.partition(".")[0]
 
 
-def _shortened(text: str, verbs: Collection[str] | None, never: str) -> str:
-    """The text without annotations, the other verbs and what `never` runs; each line stays."""
+def _shortened(text: str, verbs: Collection[str] | None) -> str:
+    """The text without annotations and the other verbs; each line stays."""
     code = bytearray(text.encode())
     starts = [0, *accumulate(len(line) for line in code.splitlines(keepends=True))]
 
-    def begin(node: ast.expr | ast.stmt | ast.arg) -> int:
+    def begin(node: ast.expr | ast.arg) -> int:
         return starts[node.lineno - 1] + node.col_offset
 
-    def end(node: ast.expr | ast.stmt) -> int:
+    def end(node: ast.expr) -> int:
         return starts[(node.end_lineno or 1) - 1] + (node.end_col_offset or 0)
 
-    nodes = list(ast.walk(ast.parse(text)))
-    cuts = [
-        (begin(node) if isinstance(node, ast.If) else end(test), end(node))
-        for node in nodes
-        if never and isinstance(node, ast.If | ast.BoolOp) and (test := _guard(node, never))
-    ]
-    for node in nodes:
+    cuts = []
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.arg) and node.annotation:
             cuts.append((begin(node) + len(node.arg), end(node.annotation)))
         elif isinstance(node, ast.FunctionDef) and node.returns:
@@ -223,15 +254,6 @@ def _shortened(text: str, verbs: Collection[str] | None, never: str) -> str:
     for first, stop in sorted(cuts, reverse=True):
         code[first:stop] = b"\n" * code.count(b"\n", first, stop)
     return code.decode()
-
-
-def _guard(node: ast.If | ast.BoolOp, condition: str) -> ast.expr | None:
-    """That condition, if all the rest of the node depends on it."""
-    if isinstance(node, ast.If):
-        test = None if node.orelse else node.test
-    else:
-        test = node.values[0] if isinstance(node.op, ast.And) else None
-    return test if test and ast.unparse(test) == condition else None
 
 
 def _verbs_table(node: ast.AST) -> ast.Dict | None:
