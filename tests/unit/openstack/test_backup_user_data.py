@@ -151,7 +151,7 @@ print(json.dumps({
     f"{module} {name}": [str(getattr(value, key, "")) for key in ("__module__", "__name__")]
     + [value] * isinstance(value, (str, int, float))
     for module in list(sys.modules) if module.startswith("pgstead")
-    for name, value in vars(sys.modules[module]).items()
+    for name, value in vars(sys.modules[module]).items() if name[0] != "_"
 }))"""
 
 
