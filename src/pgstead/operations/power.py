@@ -10,7 +10,6 @@ from pathlib import Path
 from pgstead.clusters.etcd.stop import holds_of_stop, stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
-from pgstead.clusters.patroni.view import leader
 from pgstead.clusters.work import stop_cleanly
 from pgstead.engine.resource import WHOLE_CLUSTER
 from pgstead.errors import ClientError, NotReady
@@ -76,9 +75,8 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
         resting = session.resting
         names = tuple(name for name in _named(session, machine) if name not in resting)
         missing = missing_disks(session, names)
-        session.closing.enter_context(
-            session.holds.during("start", _holds_of_start(session, names))
-        )
+        session.closing.enter_context(session.holds.until_led("start"))
+        session.closing.enter_context(session.holds.during("start", names))
         if missing:
             others = tuple(name for name in names if name not in missing)
             order = _layers(session, others)
@@ -86,12 +84,6 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
             refuse_missing(missing)
         _stoppable(lambda: started(session, names), names, tell)
         return names
-
-
-def _holds_of_start(session: Session, names: tuple[str, ...]) -> tuple[str, ...]:
-    """A stack that was stopped has no leader for a while, which is no reason for an alert."""
-    is_stopped = len(names) > 1 and not all(map(leader, session.live_groups.patroni.values()))
-    return WHOLE_CLUSTER if is_stopped else names
 
 
 def _stoppable(work: Callable[[], None], names: tuple[str, ...], tell: Tell) -> None:

@@ -197,6 +197,8 @@ def _carried_out(
     # A cluster that is being created has no leader yet to protect, and a new etcd does not know it.
     if new_etcd or any(map(_creates_cluster, made.pending)):
         session.holds.hold_agents("up")
+    elif any(change.phase is Phase.REPAIR for change in made.pending):
+        session.closing.enter_context(session.holds.until_led("up"))
     before = session.platform.kept()
     session.materials.mark_tried(passwords(session.machines))
     for cluster in made.renewed:

@@ -235,7 +235,8 @@ def _nominate_if_nobody_leads(evidence: Evidence, seen: Seen) -> Step | None:
 def _start(seen: Seen, name: str) -> Start | SwitchHostOn | None:
     """How to start a machine again; None if it is on, or cannot be started now."""
     machine = seen.machines.get(name)
-    if machine is None or machine.on is not False or name in seen.later:
+    is_held = seen.dcs is not None and name in seen.dcs.held_machines
+    if machine is None or machine.on is not False or name in seen.later or is_held:
         return None
     if machine.host is None:
         return Start(name)

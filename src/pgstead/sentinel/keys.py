@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from pgstead.agent.daemon.holds import held_machines
 from pgstead.agent.failover.cluster import cluster_state
 from pgstead.clients.etcd import KeyValue
 from pgstead.errors import ClientError
@@ -30,6 +31,7 @@ def parse(patroni: Mapping[str, KeyValue], own: Mapping[str, KeyValue]) -> Dcs:
             for name, note in own.items()
             if name.startswith(FENCED)
         },
+        held_machines=frozenset(held_machines(patroni)),
     )
 
 

@@ -30,13 +30,14 @@ class Dcs(ClusterState):
 
     `lease` is None where nobody leads. `active_sentinel` is the one that may act. `resting` tells
     of a fencing a moment ago, `fenced` of the machines that a sentinel is fencing, with their
-    boots.
+    boots. A command works on the `held_machines`.
     """
 
     lease: Lease | None = None
     active_sentinel: str = ""
     resting: bool = False
     fenced: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
+    held_machines: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -560,6 +560,7 @@ def _prepare(session: Session, command: str, rules: Rules) -> None:
     if session.ownership.original is None:
         take_over(session.state, session.client_folder)
     if rules.changes_machines:
+        session.holds.await_sentinels(command)
         running = [other.command for other in session.long_commands]
         session.journal.must_be_finished(command, running=running)
     if rules.needs_all_hosts and (hosts := session.state.maintenance()):

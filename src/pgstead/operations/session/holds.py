@@ -21,11 +21,14 @@ from pgstead.engine.resource import WHOLE_CLUSTER
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
+from pgstead.waiting import in_background
 
 if TYPE_CHECKING:
     from pgstead.clients.etcd import EtcdClient
     from pgstead.clusters.groups import PatroniScope
     from pgstead.operations.session import Session
+
+_LOOK_SECONDS = 2.0
 
 
 @dataclass
@@ -80,6 +83,31 @@ class Holds:
         finally:
             self.hold(command, owner, ())
 
+    @contextmanager
+    def until_led(self, command: str) -> Iterator[None]:
+        """Hold a cluster that is being started without a leader, until it has one."""
+        from pgstead.clusters.patroni.view import serving_leader  # noqa: PLC0415 - start-up time
+
+        scopes, owner = self._session.live_groups.patroni.values(), object()
+        ended = threading.Event()
+
+        @in_background()
+        def watch() -> None:
+            with suppress(PgsteadError):
+                while not ended.wait(_LOOK_SECONDS):
+                    if all(map(serving_leader, scopes)):
+                        self.hold(command, owner, ())
+                        return
+
+        try:
+            if not all(map(serving_leader, scopes)):
+                self.hold(command, owner, WHOLE_CLUSTER)
+                threading.Thread(target=watch, name="leader", daemon=True).start()
+            yield
+        finally:
+            ended.set()
+            self.hold(command, owner, ())
+
     def hold_agents(self, command: str) -> None:
         """Hold the whole cluster until the session ends. Call it once the user has answered."""
         self._session.closing.enter_context(self.during(command))
@@ -106,6 +134,11 @@ class Holds:
                         holding.enter_context(held(lock, command, platform.account.acting))
             yield
 
+    def await_sentinels(self, command: str) -> None:
+        """Let a sentinel on this computer end its step, such as the start of a fenced machine."""
+        with self.sentinels(command):
+            pass
+
     @contextmanager
     def agents(self, command: str) -> Iterator[None]:
         """Keep the stack's agents from failing over or repairing while the context lasts."""
@@ -130,7 +163,7 @@ class Holds:
                 change(others)
 
         with ExitStack() as holding:
-            for scope, client, is_made in self._clusters():
+            for scope, client, is_made in self._clusters(of_sentinel=True):
                 if scope.name not in known:
                     hasty = replace(client, timeout=holds.PATIENCE)
                     known[scope.name] = not is_made or agents.know_member_holds(hasty, scope)
@@ -140,26 +173,31 @@ class Holds:
                 )
                 if key == own_key:
                     changes.append(change)
+            self.await_sentinels(command)
             yield name_others
 
-    def _clusters(self) -> list[tuple[PatroniScope, EtcdClient, bool]]:
+    def _clusters(
+        self, *, of_sentinel: bool = False
+    ) -> list[tuple[PatroniScope, EtcdClient, bool]]:
         """The clusters in which somebody reads a hold, each with its etcd and whether it exists.
 
         Beyond the platform `local`, that may be a sentinel on another computer, or an agent whose
-        tasks the file has just switched off.
+        tasks the file has just switched off. A local sentinel counts only `of_sentinel`.
         """
         from pgstead.clusters import agents  # noqa: PLC0415 - start-up time
 
         session, found, readers = self._session, [], agents.ACTING | {ALERTS_TASK}
         with suppress(PgsteadError):  # the command itself says so, if it needs the machines
             groups, recorded = session.live_groups, session.state.recorded()
+            is_watched = of_sentinel and any(n.startswith(service.NAME) for n in groups.machines)
+            is_read = is_watched or session.stack.platform.kind != "local"
             for scope in groups.patroni.values():
                 tasks = (
                     task
                     for name in scope.members
                     for task in agents.tasks_of(groups.machines[name])
                 )
-                if session.stack.platform.kind != "local" or not readers.isdisjoint(tasks):
+                if is_read or not readers.isdisjoint(tasks):
                     is_made = bool(those_made(scope.members, recorded))
                     found.append((scope, agents.etcd_of(groups, scope), is_made))
         return found
