@@ -92,6 +92,7 @@ class World:
     quorum: bool = True
     paused: bool = False
     held: str = ""
+    held_machines: frozenset[str] = frozenset()
     active_sentinel: str = "me"
     rests_until: int = 0
     fenced: dict[str, str] = field(default_factory=dict)
@@ -241,6 +242,7 @@ class World:
             mode=Mode.QUORUM,
             strict=True,
             paused=self.paused,
+            held_machines=self.held_machines,
             timeline=self.timeline,
             position=self.told,
             most_lag=self.most_lag,

@@ -64,7 +64,7 @@ def test_an_agent_whose_package_is_gone_is_a_problem_until_it_is_back(cluster: S
 
 
 @pytest.mark.exhaustive
-def test_a_command_holds_only_agents_that_act(
+def test_a_start_beside_a_leader_holds_only_its_machine(
     cluster: Stack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with session_of(cluster) as session:
@@ -78,11 +78,10 @@ def test_a_command_holds_only_agents_that_act(
             seen.append([one.value for one in etcd.range(key)])
 
         monkeypatch.setattr(power, "started", work)
-        power.start(cluster.file, None)
         monkeypatch.setattr(agents, "ACTING", frozenset(agents.tasks_of(session.machine(NAMES[0]))))
         monkeypatch.setattr("pgstead.clusters.holds.PATIENCE", 30.0)  # for a busy machine
         power.start(cluster.file, NAMES[0])
-    assert seen == [[], [NAMES[0]]]
+    assert seen == [[NAMES[0]]]
     assert etcd.range(key) == ()
 
 

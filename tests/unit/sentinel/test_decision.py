@@ -93,6 +93,15 @@ def test_a_frozen_leader_is_powered_off_at_that_boot_before_its_key_is_taken() -
     assert kinds(done)[3:] == [Start, Forget]
 
 
+def test_a_machine_that_a_command_works_on_is_fenced_but_not_started() -> None:
+    world, steps = healthy()
+    world.held_machines = frozenset({"a"})
+    dead(world)
+    assert kinds(acts(world, steps, 9))[-1] is TakeKey
+    world.held_machines = frozenset()
+    assert kinds(acts(world, steps, 3)) == [Start, Forget]
+
+
 def test_the_furthest_standby_is_nominated_if_the_leader_had_dropped_all_of_them() -> None:
     world, steps = healthy()
     world.power_off("a")

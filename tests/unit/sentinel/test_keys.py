@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.daemon.keys import HELD_KEYS
 from pgstead.agent.failover.cluster import LeaderKey, Mode, Sync
 from pgstead.clients.etcd import KeyValue
 from pgstead.errors import ClientError
@@ -22,6 +23,11 @@ def keys(**values: Any) -> dict[str, KeyValue]:
         for name, value in given.items()
         if value is not None
     }
+
+
+def test_the_machines_that_commands_hold() -> None:
+    held = {f"{HELD_KEYS}1": "etcd-1 postgres-1", f"{HELD_KEYS}2": "postgres-2"}
+    assert parse(keys(**held), {}).held_machines == {"etcd-1", "postgres-1", "postgres-2"}
 
 
 def test_everything_of_a_healthy_cluster() -> None:
