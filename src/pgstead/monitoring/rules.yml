@@ -74,6 +74,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} serves no PostgreSQL, disk or backup metrics"
           description: "Alerts about them cannot fire. `pgstead logs {{ $labels.instance }}` says why, and `pgstead up` starts the service again."
+      - alert: PostgresMetricsIncomplete
+        expr: min by (stack, instance) (pgstead_scrape_success) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.stack }} serves only some of PostgreSQL's metrics"
+          description: "`pgstead_scrape_success` names the missing parts, and `pgstead_scrape_too_slow` says whether they took too long. `pgstead logs {{ $labels.instance }}` has the error."
       - alert: PostgresDown
         expr: pg_up == 0 or on (stack, instance) patroni_postgres_running == 0
         for: 2m

@@ -8,14 +8,20 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.metrics import exporter
+from pgstead.agent.metrics import exporter, queries
 from pgstead.certificates import make_authority, read
+from pgstead.waiting import wait
 from support.samples import samples
 
 PSQL = """#!/bin/sh
-cat > "$0.asked"
+script=$(cat)
+echo "$script" >> "$0.asked"
 env > "$0.environment"
-cat "$0.says"
+echo up
+case $script in
+*pg_database_size*) cat "$0.sizes" ;;
+*) cat "$0.says"; if [ -e "$0.hangs" ]; then exec sleep 60; fi ;;
+esac
 echo 'ERROR:  one of the queries' >&2
 """
 
@@ -25,22 +31,22 @@ def settings(tmp_path: Path) -> dict[str, Any]:
     (tmp_path / "psql").write_text(PSQL)
     (tmp_path / "psql").chmod(0o755)
     (tmp_path / "psql.says").write_text("")
+    (tmp_path / "psql.sizes").write_text(row("pg_database", datname="app", size_bytes=8))
     for folder in ("data/pg_wal/archive_status", "notes", "tls"):
         (tmp_path / folder).mkdir(parents=True)
     paths = {name: str(tmp_path / name) for name in ("data", "notes", "tls", "sockets")}
     return {"programs": str(tmp_path), "role": "postgres", "passwords": "/secret", **paths}
 
 
-def page(settings: dict[str, Any], *arguments: str) -> dict[str, float]:
+def page(settings: dict[str, Any], sizes: queries.DatabaseSizes | None = None) -> dict[str, float]:
     """The numbers by name and labels."""
-    text = exporter.text(exporter.samples(settings))
+    text = exporter.text(exporter.samples(settings, sizes))
     return {f"{one.name}{dict(one.labels) or ''}": one.value for one in samples(text)}
 
 
 def row(prefix: str, **values: object) -> str:
-    """A line as psql prints it."""
-    number = next(at for at, one in enumerate(exporter.FAMILIES) if one.prefix == prefix)
-    return f"{number}\t{json.dumps(values)}\n"
+    """What psql prints for a query with one row."""
+    return f"{prefix} {json.dumps(values)}\n{prefix} {queries.DONE}\n"
 
 
 def test_rows_become_numbers(settings: dict[str, Any], tmp_path: Path) -> None:
@@ -55,6 +61,32 @@ def test_rows_become_numbers(settings: dict[str, Any], tmp_path: Path) -> None:
     assert found["pg_stat_bgwriter_buffers_alloc_total"] == 3
     assert found["pg_settings_work_mem_bytes"] == 4096
     assert not [name for name in found if "read_time" in name or "stats_reset" in name]
+
+
+def test_a_slow_part_is_reported_as_that_and_the_server_is_up(
+    settings: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exporter, "SECONDS", 2)
+    said = 'pg_locks 57014\npg_wal 42501\npg_settings {"na'
+    (tmp_path / "psql.says").write_text(row("pg_postmaster", start_time_seconds=5) + said)
+    (tmp_path / "psql.hangs").touch()
+    found = page(settings)
+    assert (found["pg_up"], found["pg_postmaster_start_time_seconds"]) == (1, 5)
+    for part, wanted in {
+        "pg_postmaster": [1, 0],
+        "pg_locks": [0, 1],
+        "pg_wal": [0, 0],
+        "pg_settings": [0, 1],
+    }.items():
+        names = (f"pgstead_scrape_{name}{{'part': '{part}'}}" for name in ("success", "too_slow"))
+        assert [found[name] for name in names] == wanted
+
+
+def test_sizes_are_not_measured_for_each_scrape(settings: dict[str, Any], tmp_path: Path) -> None:
+    sizes, name = queries.DatabaseSizes(settings), "pg_database_size_bytes{'datname': 'app'}"
+    wait(lambda: page(settings, sizes).get(name), deadline=30, what="the sizes")
+    assert [page(settings, sizes)[name] for _ in range(3)] == [8, 8, 8]
+    assert (tmp_path / "psql.asked").read_text().count("pg_database_size") == 1
 
 
 def test_the_superuser_gives_up_its_rights_first(settings: dict[str, Any], tmp_path: Path) -> None:

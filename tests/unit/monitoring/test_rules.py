@@ -131,6 +131,13 @@ CASES = [
         {**OF_A, "job": "postgres"},
         "a of shop serves no PostgreSQL, disk or backup metrics",
     ),
+    Case(
+        "PostgresMetricsIncomplete",
+        {of("a", "pgstead_scrape_success", part="pg_locks"): "0x999"},
+        OF_A,
+        "a of shop serves only some of PostgreSQL's metrics",
+        at="31m",
+    ),
     Case("PostgresDown", {of("a", "pg_up"): "0x99"}, OF_A, "PostgreSQL on a of shop does not run"),
     Case(
         "ConnectionsAlmostUsedUp",

@@ -26,142 +26,30 @@ from typing import Any, NamedTuple
 
 from pgstead.agent.certificates.presented import validity_in
 from pgstead.agent.common.mounts import mount_of
-from pgstead.agent.common.pgdata import data_version
-from pgstead.agent.common.process import log_line, run_program
-from pgstead.agent.common.sql import quote_setting
-from pgstead.agent.postgres.pgoptions import pgoptions
+from pgstead.agent.common.process import log_line
+from pgstead.agent.metrics.queries import (
+    DONE,
+    FAMILIES,
+    TOO_SLOW,
+    DatabaseSizes,
+    Family,
+    ask_families,
+)
 
 SECONDS = 8
 """How long PostgreSQL may take for all numbers, and a client for its request."""
 
+PART_SECONDS = 3
+"""How long it may take for those of one query."""
 
-class Family(NamedTuple):
-    """Numbers of one query: `prefix_column` for each column that is no label.
-
-    `since` is the first version of PostgreSQL that has them, as `server_version_num`.
-    """
-
-    prefix: str
-    labels: tuple[str, ...]
-    query: str
-    since: int = 0
-
-
-VARIABLES = {
-    "states": "'active', 'idle', 'idle in transaction', 'idle in transaction (aborted)'",
-    "chosen": (
-        "'max_connections', 'superuser_reserved_connections', 'shared_buffers', 'work_mem',"
-        " 'effective_cache_size', 'maintenance_work_mem', 'max_wal_size', 'max_worker_processes',"
-        " 'max_parallel_workers', 'max_wal_senders', 'max_replication_slots', 'random_page_cost',"
-        " 'autovacuum_freeze_max_age'"
-    ),
-    "written": (
-        "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END"
-    ),
-}
-"""Parts of queries, as variables of psql: `:states`."""
-
-FAMILIES = (
-    Family(
-        "pg",
-        ("version", "short_version"),
-        "SELECT version(), concat(n / 10000, '.', n % 10000, '.0') AS short_version, 1 AS static"
-        " FROM CAST(current_setting('server_version_num') AS int) AS n",
-    ),
-    Family(
-        "pg_postmaster",
-        (),
-        "SELECT extract(epoch FROM pg_postmaster_start_time()) AS start_time_seconds",
-    ),
-    Family(
-        "pg_replication",
-        (),
-        "SELECT pg_is_in_recovery()::int AS is_replica, CASE WHEN NOT pg_is_in_recovery()"
-        " OR pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 ELSE"
-        " greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))"
-        " END AS lag_seconds",
-    ),
-    Family(
-        "pg_stat_database",
-        ("datid", "datname"),
-        "SELECT datid, datname, numbackends, xact_commit, xact_rollback, blks_read, blks_hit,"
-        " tup_returned, tup_fetched, tup_inserted, tup_updated, tup_deleted, conflicts, temp_files,"
-        " temp_bytes, deadlocks, blk_read_time, blk_write_time"
-        " FROM pg_stat_database WHERE datname IS NOT NULL",
-    ),
-    Family(
-        "pg_database",
-        ("datname",),
-        "SELECT datname, pg_database_size(oid) AS size_bytes FROM pg_database WHERE datallowconn",
-    ),
-    Family(
-        "pg_database_wraparound",
-        ("datname",),
-        "SELECT datname, age(datfrozenxid) AS age_datfrozenxid_seconds,"
-        " mxid_age(datminmxid) AS age_datminmxid_seconds FROM pg_database WHERE datallowconn",
-    ),
-    Family(
-        "pg_stat_activity",
-        ("datname", "state"),
-        "SELECT d.datname, s.state, count(a.pid) AS count,"
-        " coalesce(max(extract(epoch FROM now() - a.xact_start)), 0) AS max_tx_duration"
-        " FROM pg_database d CROSS JOIN unnest(ARRAY[:states]) AS s(state)"
-        " LEFT JOIN pg_stat_activity a ON a.datname = d.datname AND a.state = s.state"
-        " WHERE d.datallowconn GROUP BY 1, 2",
-    ),
-    Family(
-        "pg_locks",
-        ("datname", "mode"),
-        "SELECT d.datname, lower(l.mode) AS mode, count(*) AS count"
-        " FROM pg_locks l JOIN pg_database d ON d.oid = l.database GROUP BY 1, 2",
-    ),
-    Family("pg_stat_bgwriter", (), "SELECT * FROM pg_stat_bgwriter"),
-    Family("pg_stat_checkpointer", (), "SELECT * FROM pg_stat_checkpointer", since=170000),
-    Family(
-        "pg_stat_archiver",
-        (),
-        "SELECT archived_count, failed_count,"
-        " extract(epoch FROM now() - last_archived_time) AS last_archive_age FROM pg_stat_archiver",
-    ),
-    Family(
-        "pg_stat_replication",
-        ("application_name", "client_addr", "state", "sync_state"),
-        "SELECT application_name, client_addr, state, sync_state,"
-        " pg_wal_lsn_diff(:written, replay_lsn) AS pg_wal_lsn_diff FROM pg_stat_replication",
-    ),
-    Family(
-        "pgstead_synchronous",
-        (),
-        "SELECT (current_setting('synchronous_standby_names') <> '')::int AS wanted, count(*)"
-        " AS standbys FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')",
-    ),
-    Family(
-        "pg_replication_slots",
-        ("slot_name", "slot_type", "database"),
-        "SELECT slot_name, slot_type, database, active::int,"
-        " pg_wal_lsn_diff(:written, restart_lsn) AS pg_wal_lsn_diff FROM pg_replication_slots",
-    ),
-    Family(
-        "pg_wal",
-        (),
-        "SELECT count(*) AS segments, sum(size) AS size_bytes FROM pg_ls_waldir()"
-        " WHERE name ~ '^[0-9A-F]{24}$'",
-    ),
-    Family(
-        "pg_settings",
-        ("name",),
-        "SELECT name || CASE WHEN unit IN ('kB', '8kB', 'MB') THEN '_bytes' ELSE '' END AS name,"
-        " setting::float8 * CASE unit WHEN 'kB' THEN 1024 WHEN '8kB' THEN 8192"
-        " WHEN 'MB' THEN 1048576 ELSE 1 END AS value"
-        " FROM pg_settings WHERE name IN (:chosen)",
-    ),
-)
 
 TOTALS = ("pg_stat_bgwriter", "pg_stat_checkpointer")
 """Their columns are counters whose names end in `_total`, as those of postgres_exporter do."""
 
 HELP = {
     "pg_up": "Whether PostgreSQL answers.",
+    "pgstead_scrape_success": "Whether PostgreSQL gave the metrics of that part.",
+    "pgstead_scrape_too_slow": "Whether they are missing because that took too long.",
     "pgstead_synchronous_wanted": "Whether commits wait for a standby.",
     "pgstead_synchronous_standbys": "How many standbys there are that can confirm a commit.",
     "pgstead_disk_size_bytes": "Size of a file system with PostgreSQL's data.",
@@ -191,12 +79,17 @@ class Sample(NamedTuple):
     labels: Mapping[str, str] = {}
 
 
-def samples(settings: Mapping[str, Any]) -> Iterator[Sample]:
-    """All numbers of the machine."""
-    rows = list(asked(settings))
-    yield Sample("pg_up", 1 if rows else 0)
-    for family, row in rows:
-        yield from of_row(family, row)
+def samples(settings: Mapping[str, Any], sizes: DatabaseSizes | None = None) -> Iterator[Sample]:
+    """All numbers of the machine. A part that is missing says so, and takes no other with it."""
+    answers = ask_families(settings, FAMILIES, each=PART_SECONDS, in_all=SECONDS)
+    yield Sample("pg_up", bool(answers))
+    if answers:
+        answers.append((sizes or DatabaseSizes(settings)).last())
+    for family, rows, state in answers:
+        yield Sample("pgstead_scrape_success", state == DONE, {"part": family.prefix})
+        yield Sample("pgstead_scrape_too_slow", state == TOO_SLOW, {"part": family.prefix})
+        for row in rows:
+            yield from of_row(family, row)
     yield from of_disks(settings["data"])
     if settings["notes"]:
         yield from of_backups(Path(settings["notes"]), Path(settings["data"]))
@@ -205,50 +98,6 @@ def samples(settings: Mapping[str, Any]) -> Iterator[Sample]:
         yield from (sample._replace(labels={"repository": "second"}) for sample in second)
     for one in sorted(Path(settings["tls"]).glob("*.crt")):
         yield from of_certificate(one)
-
-
-def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, Any]]]:
-    """Rows of all queries; none if PostgreSQL does not answer. A query that fails has none."""
-    script = [f"\\set {name} {quote_setting(value)}" for name, value in VARIABLES.items()]
-    script += ["SET ROLE pg_monitor;"]
-    for number, family in enumerate(FAMILIES):
-        script += [
-            f"\\set family {number}",
-            f"SELECT current_setting('server_version_num')::int >= {family.since} AS has \\gset",
-            "\\if :has",
-            "SELECT :family, to_json(found) FROM (",
-            family.query,
-            ") AS found;",
-            "\\endif",
-        ]
-    major = 0
-    with suppress(ValueError):
-        major = data_version(settings["data"])
-    environment = {
-        "PATH": "/usr/bin:/bin",
-        "LC_ALL": "C.UTF-8",
-        "PGPASSFILE": settings["passwords"],
-        "PGHOST": settings["sockets"],
-        "PGUSER": settings["role"],
-        "PGDATABASE": "postgres",
-        "PGAPPNAME": "pgstead metrics",
-        "PGCONNECT_TIMEOUT": "3",
-        "PGOPTIONS": pgoptions(
-            major, statement_timeout=f"{SECONDS // 2}s", default_transaction_read_only="on"
-        ),
-    }
-    psql = [f"{settings['programs']}/psql", "-XqAtw", "-F", "\t"]
-    try:
-        done = run_program(psql, environment, SECONDS, "\n".join(script))
-    except OSError as error:
-        log_line(f"PostgreSQL cannot be asked: {error}")
-        return
-    if done.stderr:
-        log_line(done.stderr.strip().splitlines()[0])
-    for line in done.stdout.splitlines():
-        position, _, row = line.partition("\t")
-        if row:
-            yield FAMILIES[int(position)], json.loads(row)
 
 
 def of_row(family: Family, row: Mapping[str, Any]) -> Iterator[Sample]:
@@ -345,7 +194,18 @@ class Server(ThreadingHTTPServer):
     daemon_threads = True
     request_queue_size = socket.SOMAXCONN
     settings: Mapping[str, Any]
-    asking = threading.Lock()
+    sizes: DatabaseSizes
+    _asking = threading.Lock()
+    _page, _made = b"", 0.0
+
+    def page(self) -> bytes:
+        """Scrapes that overlap share one answer, so that none waits for two."""
+        began = time.monotonic()
+        with self._asking:
+            if self._made <= began:
+                self._page = text(samples(self.settings, self.sizes)).encode()
+                self._made = time.monotonic()
+            return self._page
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Speak TLS, in the request's own thread. A renewed certificate is used at once."""
@@ -376,8 +236,7 @@ class Handler(BaseHTTPRequestHandler):
         if self.path != "/metrics":
             self.send_error(404)
             return
-        with self.server.asking:
-            page = text(samples(self.server.settings)).encode()
+        page = self.server.page()
         self.send_response(200)
         self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
         self.send_header("Content-Length", str(len(page)))
@@ -399,7 +258,7 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(signal.SIGHUP, lambda *_: os.execv(command[0], command))  # noqa: S606 - ours
     Server.address_family = socket.AF_INET6 if ":" in settings["address"] else socket.AF_INET
     with Server((settings["address"], settings["port"]), Handler) as server:
-        server.settings = settings
+        server.settings, server.sizes = settings, DatabaseSizes(settings)
         server.serve_forever()
     return 0
 
