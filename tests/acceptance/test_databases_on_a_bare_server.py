@@ -368,3 +368,9 @@ def test_doctor_sees_the_shared_memory(server: Server) -> None:
     sizes = [int(end, 16) - int(start, 16) for start, end in re.findall(r"(\w+)-(\w+)", line)]
     (megabytes,) = server.ask("postgres", "show shared_memory_size")
     assert megabytes in [f"{-(-size // 2**20)}MB" for size in sizes]
+
+
+def test_the_locks_of_a_dump_are_counted(server: Server) -> None:
+    before = server.contents()["dump_locks"]
+    server.outside.sql("create table counted (id serial primary key, note text)", database="shop")
+    assert server.contents()["dump_locks"] == before + 2

@@ -309,6 +309,22 @@ def later_tables_take_updates_whichever_change_is_rolled_back(pair: Pair) -> Non
 
 
 @pytest.mark.exhaustive
+def test_too_many_tables_for_a_dump_are_refused_with_a_value_that_works(open_folder: Path) -> None:
+    small = ("max_connections = 10", "max_locks_per_transaction = 10")
+    with servers(open_folder, 15, 15, *small) as pair:
+        pair.run(PROGRAMS[15] / "createdb", "-h", pair.folder / "source", lived_in.DATABASE)
+        for number in range(200):
+            pair.sql(f"CREATE TABLE t{number} (id serial)")
+        (problem,) = pair.call("source", "prepare")["problems"]
+        assert "needs 400 locks at once, and there is room for 310" in problem
+        assert "raise max_locks_per_transaction to 32 " in problem
+        pair.run(PROGRAMS[15] / "pg_ctl", "-D", pair.folder / "source/data", "stop")
+        pair.start("source", "15", "max_locks_per_transaction = 32")
+        pair.upgrade()
+        assert pair.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'") == 200
+
+
+@pytest.mark.exhaustive
 def test_the_follower_needs_no_preloaded_library(open_folder: Path) -> None:
     """PostgreSQL 17 has no pgaudit here, so pg_upgrade goes from 15 to 15."""
     if not (PROGRAMS[15].parent / "lib/pgaudit.so").exists():

@@ -107,3 +107,17 @@ def test_a_database_with_a_locale_that_is_not_utf8_moves_in_and_back(sides: Side
     sql(sides.here(), "DELETE FROM words WHERE word = '円'")
     importing(stack, "--back")
     assert sql(old.application, SORTED) == "APFEL ÄPFEL ÖL ÖRE ÜBEL ZEBRA"
+
+
+@pytest.mark.exhaustive
+def test_too_many_tables_are_refused_before_the_dump(sides: Sides) -> None:
+    sides.create(
+        "CREATE PROCEDURE fill() LANGUAGE plpgsql AS $$ BEGIN FOR n IN 1..12000 LOOP"
+        " EXECUTE format('CREATE TABLE t%s ()', n); IF n % 500 = 0 THEN COMMIT; END IF;"
+        " END LOOP; END $$"
+    )
+    sql(sides.source.uri(), "CALL fill()")
+    said = importing(sides.stack, code=1)
+    assert "the source needs 12,000 locks at once" in said
+    assert "raise max_locks_per_transaction to 256 there" in said
+    assert sql(sides.source.uri(), LEFT_IN_SOURCE) == []

@@ -41,6 +41,11 @@ def database(name: str = "app", **other: object) -> dict[str, object]:
     return {"name": name, **usual, "read_only": None, **other}
 
 
+def with_tables(count: int) -> dict[str, object]:
+    contents = {"app": {"indexes": [], "sequences": [], "dump_locks": count}}
+    return {"contents": contents, "lock_room": {"each": 64, "processes": 121}}
+
+
 def session(pid: int = 7, **other: object) -> dict[str, object]:
     who = {"pid": pid, "client": True, "role": "app", "database": "app", "application": ""}
     return {**who, "state": "active", "wait_event": None, "open": 2, "since": 2, "age": 0, **other}
@@ -113,6 +118,8 @@ LAGGING = {"standby": True, "replay": {"behind": GB, "seconds": 600}}
             {"contents": {"app": {"indexes": [], "sequences": [], "uninstalled": ["vector"]}}},
             "problem db: database app has 1 extension whose files are gone: vector",
         ),
+        (with_tables(6000), "note db: database app has 6,000 tables, views"),
+        (with_tables(8000), "problem db: database app has 8,000 tables, views"),
         ({"slots": [slot(3 * GB)]}, "problem db: replication slot cdc is inactive, and 3 GB"),
         ({"slots": [slot(3 * GB, active=True)]}, "note db: replication slot cdc is behind"),
         ({"slots": [slot(11 * GB, active=True)]}, "problem db: replication slot cdc is behind"),
@@ -232,7 +239,7 @@ def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
         clock.now += 0.125
         visited.append(name)
         answer = {**server, "last": None, "sequences": [], "indexes": ["i"] * (name == "d03")}
-        answer |= {"exposed": [], "uninstalled": []}
+        answer |= {"exposed": [], "uninstalled": [], "dump_locks": 5}
 
         def ask(sql: str) -> str:
             if "AS libraries" in sql:

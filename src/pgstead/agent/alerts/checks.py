@@ -17,6 +17,7 @@ from pgstead.agent.alerts.limits import (
     BLOCKED_SECONDS,
     FORGOTTEN_SECONDS,
     LEAST_TEMPORARY,
+    MANY_LOCKS,
     MANY_MEMBERS,
     MUCH_TEMPORARY,
     NEARLY_ALL,
@@ -32,6 +33,7 @@ from pgstead.agent.alerts.limits import (
 from pgstead.agent.alerts.problems import copied_table, how_to_drop, is_subscribers, slot_findings
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.common.units import counted, format_size, rough_span, some
+from pgstead.agent.postgres.lock_table import lock_capacity, locks_to_set
 from pgstead.agent.postgres.standby_settings import ALIAS
 
 Row = Mapping[str, Any]
@@ -432,6 +434,23 @@ def _check_contents(database: str, contents: Row) -> Iterator[Finding]:
         )
 
 
+def _check_lock_table(server: CheckedServer) -> Iterator[Finding]:
+    """One setting serves all databases, so the largest one is named."""
+    contents, room = server.facts["contents"].items(), server.facts.get("lock_room")
+    counts = ((one.get("dump_locks", 0), name) for name, one in contents if one)
+    locks, name = max(counts, default=(0, ""))
+    if room and locks >= MANY_LOCKS * (capacity := lock_capacity(room)):
+        yield Finding(
+            f"database {shown_name(name)} has {locks:,} tables, views and sequences, which a dump"
+            f" or a major upgrade locks at once, and the server has room for {capacity:,} locks",
+            "lock_table",
+            f"set `max_locks_per_transaction: {locks_to_set(locks, room)}` in `parameters`, and"
+            f" run `pgstead up {server.file}`, which restarts PostgreSQL",
+            key="lock table",
+            severity=WARNING if locks > capacity else NOTICE,
+        )
+
+
 def _check_subscriptions(server: CheckedServer) -> Iterator[Finding]:
     """A publisher never sends again what was confirmed to it, even if no standby here has it."""
     for one in server.facts["subscriptions"]:
@@ -664,6 +683,7 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_settings,
     _check_passwords,
     _check_databases,
+    _check_lock_table,
     _check_subscriptions,
     _check_subscribers,
     _check_missing_slots,

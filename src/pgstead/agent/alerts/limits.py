@@ -56,6 +56,9 @@ OLD_IDS = 1_000_000_000
 MANY_MEMBERS = 0.75
 """The share of the space for multixact members that is a problem. Autovacuum begins at half."""
 
+MANY_LOCKS = 0.75
+"""A database gets a notice if its dump needs this share of the room for locks."""
+
 MUCH_TEMPORARY, LEAST_TEMPORARY = 2**30, 64 * 2**20
 """Temporary files get a notice from the first size, and are never a problem below the second."""
 

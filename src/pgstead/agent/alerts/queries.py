@@ -18,6 +18,7 @@ from pgstead.agent.alerts.limits import MISSING_SLOT
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
+from pgstead.agent.postgres.lock_table import LOCK_ROOM, LOCKED_BY_DUMP
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
 from pgstead.agent.postgres.row_security import BYPASSES
 from pgstead.agent.postgres.slot_readers import MISSING_SLOTS, READERS_QUERY
@@ -111,7 +112,7 @@ SELECT pg_is_in_recovery() AS standby,
     WHERE current_setting('synchronous_standby_names') <> '' AND sourcefile LIKE '%.auto.conf'
       AND name IN ('synchronous_commit', 'fsync', 'full_page_writes')
       AND setting !~* '^(on|t|y|1|remote_apply)') AS unsafe_overrides,
-  EXISTS (SELECT FROM pg_subscription) AS subscribes,
+  EXISTS (SELECT FROM pg_subscription) AS subscribes, ({LOCK_ROOM}) AS lock_room,
   (SELECT extract(epoch FROM now()) - min(substring(roname FROM '^{OUTAGE_MARK}([0-9]+)$')::int8)
     FROM pg_replication_origin) AS import_outage,
   (SELECT count(*) FROM pg_ls_dir('pg_multixact/members')) AS member_files,
@@ -383,7 +384,7 @@ class ServerReader:
         return {**found, "contents": {name: self._contents.get(name) for name in names}}
 
     def _has_findings(self, name: str) -> bool:
-        return any(self._contents.get(name, {}).values())
+        return any(one for key, one in self._contents.get(name, {}).items() if key != "dump_locks")
 
     def _visit(self, opener: SqlOpener, name: str) -> None:
         began = time.monotonic()
@@ -431,4 +432,5 @@ def _contents_of(ask: SqlAsker) -> dict[str, Any]:
     indexes = _document(ask, _INDEXES_QUERY)
     uninstalled = _document(ask, _EXTENSIONS_QUERY)["uninstalled"]
     lists = {"sequences": sequences, "exposed": exposed, "uninstalled": uninstalled}
-    return {**indexes, **uncopied, **lists}
+    locks = _document(ask, f"SELECT ({LOCKED_BY_DUMP}) AS dump_locks")["dump_locks"]
+    return {**indexes, **uncopied, **lists, "dump_locks": locks}

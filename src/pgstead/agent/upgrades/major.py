@@ -23,10 +23,11 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.common.files import sync_folder, write_durably
+from pgstead.agent.common.files import read_text, sync_folder, write_durably
 from pgstead.agent.common.pgdata import is_running, parse_controldata, read_postmaster
 from pgstead.agent.common.process import Completed, become_user, run_program, start_program
 from pgstead.agent.common.sql import PSQL_SCRIPT, conninfo, quote_literal, quote_setting
@@ -37,6 +38,12 @@ from pgstead.agent.postgres.collations import (
     differences_query,
     mark_statement,
     versions_query,
+)
+from pgstead.agent.postgres.lock_table import (
+    LOCK_ROOM,
+    LOCKED_BY_DUMP,
+    lock_capacity,
+    lock_shortage,
 )
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
 from pgstead.agent.postgres.role_code import EXPOSED, PLANNING, exposed
@@ -219,7 +226,7 @@ class Upgrade:
         The trial is left to `confirm` if it may run a role's `code`, of which the user is to know.
         """
         found, facts = self.inspect(), self._facts()
-        problems = [*found["problems"], *self._hindrances(facts)]
+        problems = [*found["problems"], *self._hindrances(facts), *self._too_many_tables()]
         problems += list(self._unread_slots()) or self._slow_subscribers()
         if not problems:
             self._initialise(facts)
@@ -282,6 +289,20 @@ class Upgrade:
                         f" identity has a generated column ({name}: {', '.join(tables[:20])}):"
                         " give them another REPLICA IDENTITY"
                     )
+
+    def _too_many_tables(self) -> list[str]:
+        """Also notes how many of the largest databases pg_upgrade can dump at the same time.
+
+        The old server cannot get a higher limit for that while: its standbys would stop at it.
+        """
+        room = json.loads(self._ask(LOCK_ROOM))
+        counts = {name: int(self._ask(LOCKED_BY_DUMP, database=name)) for name in self._databases()}
+        sums = accumulate(sorted(counts.values(), reverse=True))
+        write_durably(self.work / "jobs", str(sum(one <= lock_capacity(room) for one in sums)))
+        largest = max(counts, key=counts.__getitem__)
+        if why := lock_shortage(counts[largest], room):
+            return [f"the dump of database {largest} needs {why} in `parameters` first"]
+        return []
 
     def _unread_slots(self) -> Iterator[str]:
         """Note the subscribers' slots. A server that stops sends everything to those that read."""
@@ -749,10 +770,12 @@ class Upgrade:
     # -- PostgreSQL's programs
 
     def _pg_upgrade(self, *words: str) -> list[Any]:
+        cores = os.cpu_count() or 1
+        jobs = min(cores, int(read_text(self.work / "jobs") or cores)) or 1
         return [
             *(self.new / "pg_upgrade", "-b", self.old, "-B", self.new),
             *("-d", self.data, "-D", self.fresh, "-U", self.user, f"--socketdir={self.sockets}"),
-            *("-p", PORT, "-P", PORT, "-j", str(os.cpu_count() or 1), *words),
+            *("-p", PORT, "-P", PORT, "-j", str(jobs), *words),
         ]
 
     def _stop(self, programs: Path, folder: Path) -> None:

@@ -143,6 +143,7 @@ def check(
         with ends.source.database(one.source) as database:
             _of_database(ends, database, one, checked)
             found = fit.of_database(ends, database, one, record)
+            found.problems += () if begun else fit.lock_shortages(ends, database, record)
             checked.problems += (f"{one.source}: {problem}" for problem in found.problems)
             checked.notes += (f"{one.source}: {note}" for note in found.notes)
             if not begun and database.value(_PUBLICATION):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from json import dumps
 
 from pgstead.agent.common.units import some
+from pgstead.agent.postgres import lock_table
 from pgstead.clusters.imports import cron, locales, settings
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.modules.parts.extensions import CRON_DATABASE, KNOWN, LIBRARIES
@@ -44,6 +45,18 @@ def of_database(ends: Ends, source: Database, moving: Moving, record: Record) ->
     _check_locale(ends, source, moving, fit)
     _check_settings(ends, source, fit)
     return fit
+
+
+def lock_shortages(ends: Ends, source: Database, record: Record) -> Iterator[str]:
+    """The dump and the subscription lock all tables. An offline import also queries all at once."""
+    query = lock_table.LOCKED_BY_QUERIES if record.offline else lock_table.LOCKED_BY_DUMP
+    locks = source.value(query)
+    for side, server, where in (
+        ("source", source, "there"),
+        ("stack", ends.here, "in the stack file's `parameters`, and run `pgstead up`"),
+    ):
+        if why := lock_table.lock_shortage(locks, server.value(lock_table.LOCK_ROOM)):
+            yield f"for its tables, the {side} needs {why} {where}"
 
 
 def _setting(server: Database, name: str) -> str | None:
