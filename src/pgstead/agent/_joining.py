@@ -46,17 +46,20 @@ def joined(
     verbs: tuple[str, ...] | None = None,
     keeps_lines: bool = False,
     inherits: bool = False,
+    never: str = "",
 ) -> str:
     """A program that imports those files and runs the last.
 
     With `verbs`, the table `VERBS` of the last file has only those entries. `keeps_lines` gives
     tracebacks the files' line numbers. It is not for a text that is installed, which would then
     change whenever a statement moves. A file that `inherits` the public names of those before it
-    does without most of its imports, and has short names of its own.
+    does without most of its imports, and has short names of its own. `never` is a condition that is
+    false wherever the text runs, so the code below `if CONDITION:` and after `CONDITION and` is
+    left out.
     """
     main = names[-1]
     files = {
-        module_of(name): _File(text_of(name), verbs if name == main else None)
+        module_of(name): _File(text_of(name), verbs if name == main else None, never)
         for name in with_imports(*names)
     }
     for module, file in files.items():
@@ -83,8 +86,8 @@ def joined(
 class _File:
     """A file's statements, and which of them and of its names the program needs."""
 
-    def __init__(self, text: str, verbs: Collection[str] | None) -> None:
-        self.lines = _shortened(text, verbs).split("\n")
+    def __init__(self, text: str, verbs: Collection[str] | None, never: str) -> None:
+        self.lines = _shortened(text, verbs, never).split("\n")
         self.statements = ast.parse("\n".join(self.lines)).body
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
         for statement in self.statements:
@@ -222,19 +225,24 @@ def _bound(alias: ast.alias) -> str:
     return alias.asname or alias.name.partition(".")[0]
 
 
-def _shortened(text: str, verbs: Collection[str] | None) -> str:
-    """The text without annotations and the other verbs; each line stays."""
+def _shortened(text: str, verbs: Collection[str] | None, never: str) -> str:
+    """The text without annotations, the other verbs and what `never` runs; each line stays."""
     code = bytearray(text.encode())
     starts = [0, *accumulate(len(line) for line in code.splitlines(keepends=True))]
 
-    def begin(node: ast.expr | ast.arg) -> int:
+    def begin(node: ast.expr | ast.stmt | ast.arg) -> int:
         return starts[node.lineno - 1] + node.col_offset
 
-    def end(node: ast.expr) -> int:
+    def end(node: ast.expr | ast.stmt) -> int:
         return starts[(node.end_lineno or 1) - 1] + (node.end_col_offset or 0)
 
-    cuts = []
-    for node in ast.walk(ast.parse(text)):
+    nodes = list(ast.walk(ast.parse(text)))
+    cuts = [
+        (begin(node) if isinstance(node, ast.If) else end(test), end(node))
+        for node in nodes
+        if never and isinstance(node, ast.If | ast.BoolOp) and (test := _guard(node, never))
+    ]
+    for node in nodes:
         if isinstance(node, ast.arg) and node.annotation:
             cuts.append((begin(node) + len(node.arg), end(node.annotation)))
         elif isinstance(node, ast.FunctionDef) and node.returns:
@@ -254,6 +262,15 @@ def _shortened(text: str, verbs: Collection[str] | None) -> str:
     for first, stop in sorted(cuts, reverse=True):
         code[first:stop] = b"\n" * code.count(b"\n", first, stop)
     return code.decode()
+
+
+def _guard(node: ast.If | ast.BoolOp, condition: str) -> ast.expr | None:
+    """That condition, if all the rest of the node depends on it."""
+    if isinstance(node, ast.If):
+        test = None if node.orelse else node.test
+    else:
+        test = node.values[0] if isinstance(node.op, ast.And) else None
+    return test if test and ast.unparse(test) == condition else None
 
 
 def _verbs_table(node: ast.AST) -> ast.Dict | None:
