@@ -75,7 +75,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} serves no PostgreSQL, disk or backup metrics"
           description: "Alerts about them cannot fire. `pgstead logs {{ $labels.instance }}` says why, and `pgstead up` starts the service again."
       - alert: PostgresMetricsIncomplete
-        expr: min by (stack, instance) (pgstead_scrape_success) == 0
+        expr: min without (part) (pgstead_scrape_success) == 0
         for: 30m
         labels: {severity: warning}
         annotations:
