@@ -7,9 +7,9 @@ import itertools
 import math
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from pgstead.agent.common.progress import Amount, Progress
@@ -39,6 +39,7 @@ class Wait:
     `what` fits after "waiting for"; `reason` is the last known one, in words. Times are those
     of `time.monotonic`; `thread` is the one that waits. `work` is shown in place of `what`.
     One that `is_urgent` is shown sooner, since the user may want to step in before it ends.
+    One that `is_count` is shown together with a long wait inside it.
     """
 
     what: str
@@ -48,6 +49,7 @@ class Wait:
     thread: int = field(default_factory=threading.get_ident)
     work: str = ""
     is_urgent: bool = False
+    is_count: bool = False
 
     @property
     def waited(self) -> float:
@@ -67,7 +69,11 @@ def under_way() -> tuple[Wait, ...]:
     """The waits of this process, the oldest first; of nested ones, only the outer one."""
     threads: dict[int, Wait] = {}
     for _, one in sorted(_waits.copy().items()):
-        threads.setdefault(one.thread, one)
+        outer = threads.setdefault(one.thread, one)
+        if outer is not one and outer.is_count and one.waited >= WORDS_AFTER:
+            inner = ": ".join(filter(None, (one.what, one.reason)))
+            reason = f"{outer.reason}; now waiting for {inner}"
+            threads[one.thread] = replace(outer, reason=reason, is_count=False)
     return tuple(one for one in threads.values() if one.what)
 
 
@@ -80,6 +86,27 @@ def waiting_for(what: str, deadline: float) -> Iterator[Wait]:
         yield one
     finally:
         del _waits[number]
+
+
+@contextmanager
+def counting(what: str, items: Collection[T]) -> Iterator[Iterator[T]]:
+    """Work through items, with no limit for the whole, and show how many are done.
+
+    Between two of them it raises `Interrupted` once the user wants the work to stop.
+    """
+
+    def each(shown: Wait) -> Iterator[T]:
+        for done, item in enumerate(items):
+            shown.reason = f"{done} of {len(items)} are done"
+            pause(0)
+            yield item
+
+    if len(items) <= 1:
+        yield iter(items)
+        return
+    with waiting_for(what, math.inf) as shown:
+        shown.is_count = True
+        yield each(shown)
 
 
 @contextmanager

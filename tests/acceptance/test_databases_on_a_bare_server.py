@@ -21,10 +21,12 @@ from pgstead import agent, waiting
 from pgstead.agent.alerts.queries import ServerReader, SqlAsker
 from pgstead.clients import postgres
 from pgstead.clients.postgres import Login, PostgresClient, bounded, logins
+from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres import content, grants, privileges
 from pgstead.errors import ClientError, Interrupted, NotReady
 from pgstead.membership import Database, Grant, PostgresAccess, Role
 from pgstead.waiting import under_way, wait
+from support.growth import Cost, Counted, assert_linear
 from support.outside import HOST, Outside, debian_style
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -96,7 +98,9 @@ class Server:
 def outside(request: pytest.FixtureRequest) -> Iterator[Outside]:
     if request.param and not request.param.is_dir():
         pytest.skip("needs PostgreSQL 17")
-    with debian_style(request.param, client_connection_check_interval="50ms") as running:
+    with debian_style(
+        request.param, client_connection_check_interval="50ms", autovacuum="off"
+    ) as running:
         yield running
 
 
@@ -259,6 +263,102 @@ def test_grants_end_at_a_table_that_stays_locked(
         migration.execute("lock table busy")
         with pytest.raises(NotReady, match=r"privileges of public\.busy: .*lock timeout"):
             server.grant()
+
+
+@pytest.fixture
+def counted(server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[Counted]:
+    yield Counted(server.outside, monkeypatch)
+    for (name,) in server.outside.sql("select datname from pg_database where datname ~ '^t[0-9]'"):
+        server.outside.sql(f"drop database {name} with (force)")
+
+
+def tenants(counted: Counted, count: int, *more: Role) -> PostgresAccess:
+    names = [f"t{number}" for number in range(count)]
+    reader = (Grant("guest", "read"),)
+    databases = (Database(name, name, extensions=("plpgsql",), grants=reader) for name in names)
+    return counted.access((*(Role(name, "word") for name in names), *more), databases)
+
+
+def test_the_work_grows_no_faster_than_the_databases(counted: Counted) -> None:
+    plans: dict[int, Cost] = {}
+    for count in (0, 2, 8):
+        counted.up(tenants(counted, count))
+        plans[count] = counted.plan(tenants(counted, count))
+    assert_linear(plans)
+
+
+def test_a_change_visits_only_the_databases_that_it_affects(counted: Counted) -> None:
+    def visited(*more: Role) -> set[str]:
+        return counted.up(tenants(counted, 2, *more)).databases
+
+    counted.up(tenants(counted, 1))
+    assert visited() == {"t1"}
+    assert visited(Role("stranger", "word")) == set()
+    for groups in (("t0",), ()):
+        assert visited(Role("migrator", "word", member_of=groups)) == {"t0"}
+        future = "select count(*) > 0 from pg_default_acl where defaclrole = 'migrator'::regrole"
+        assert counted.outside.sql(future, database="t0") == [(bool(groups),)]
+    counted.outside.sql("grant t1 to migrator")
+    assert visited() == {"t1"}
+    assert visited(Role("migrator", "", drop=True)) == {"t1"}
+
+
+def test_the_work_grows_no_faster_than_the_schemas(server: Server, counted: Counted) -> None:
+    ups: dict[int, Cost] = {}
+    plans: dict[int, Cost] = {}
+    closed = counted.access((), [replace(SHOP, grants=())])
+    for count in (0, 4, 20):
+        counted.up(closed)
+        names = [f"s{count}_{number}" for number in range(count)]
+        for name in names:
+            schema = f"create schema authorization {name} create table one (id serial)"
+            server.ask("postgres", f"create role {name}; {schema}")
+        readers = tuple(Grant("guest", "read", name) for name in ("public", *names))
+        access = counted.access((), [replace(SHOP, grants=readers)])
+        ups[count], plans[count] = counted.up(access), counted.plan(access)
+        for name in names:
+            server.ask("postgres", f"drop owned by {name} cascade")
+    assert_linear(plans)
+    assert_linear(ups)
+
+
+def test_default_privileges_are_for_those_who_create_in_the_schema(server: Server) -> None:
+    def dumped() -> str:
+        ((programs,),) = server.outside.sql("select setting from pg_config where name = 'BINDIR'")
+        words = [f"{programs}/pg_dump", "-n", "lead", server.dsn("lead")]
+        return subprocess.check_output(words, text=True)
+
+    server.ask("postgres", "create schema authorization lead; create schema authorization intern")
+    server.ask("postgres", "grant create on schema public to public")  # as before PostgreSQL 15
+    owners = (Grant("lead", "read", "lead"), Grant("intern", "read", "intern"))
+    readers = (Grant("guest", "read", "lead"), Grant("guest", "read", "public"))
+    shop = replace(SHOP, grants=(*owners, *readers))
+    server.grant(shop)
+    assert "intern" not in dumped()
+    future = "alter default privileges for role intern in schema lead grant select on tables to"
+    server.ask("postgres", f'{future} "pgstead:shop:read:lead"')  # as earlier releases did
+    server.ask("postgres", f"{future} tenant")
+    server.grant(shop)
+    (kept,) = re.findall("FOR ROLE intern .*", dumped())
+    assert kept.endswith(" TO tenant;")
+    for grantee, table in (("intern", "lead.one"), ("public", "lead.two")):
+        server.ask("lead", f"grant usage, create on schema lead to {grantee}")
+        server.grant(shop)
+        server.ask("intern" if grantee == "intern" else "shop", f"create table {table} ()")
+        server.ask("guest", f"table {table}")
+    server.ask("shop", "create table public.three ()")
+    server.ask("guest", "table public.three")
+
+
+def test_copies_of_the_poolers_function_are_found_without_a_login(server: Server) -> None:
+    server.outside.sql("create role pgbouncer")
+    with server.client("shop") as client:
+        assert auth.databases(client) == []
+        auth.make_ready(client)
+        assert auth.databases(client) == ["shop"]
+        auth.remove_copy(client)
+        assert auth.databases(client) == []
+    server.outside.sql("drop owned by pgbouncer")
 
 
 def test_a_sequence_ends_with_the_narrowest_column_of_its_values(server: Server) -> None:

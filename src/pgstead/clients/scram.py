@@ -8,6 +8,7 @@ import hashlib
 import hmac
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 
 from pgstead.passwords import prepared
 
@@ -57,6 +58,7 @@ def make(password: str, salt: bytes, iterations: int = 4096) -> Verifier:
     return Verifier(iterations, salt, _stored_key(salted), server)
 
 
+@lru_cache(maxsize=20_000)  # slow by design, and `up` compares each role's password three times
 def _salted(password: str, salt: bytes, iterations: int) -> bytes:
     return hashlib.pbkdf2_hmac("sha256", prepared(password).encode(), salt, iterations)
 

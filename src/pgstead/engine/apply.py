@@ -86,6 +86,14 @@ class Retires(Protocol):
         """The steps that come right after the plan's repairs; none for most changes."""
 
 
+@runtime_checkable
+class ObservesChanges(Protocol):
+    """A provider of large resources, which can check an update without reading all the rest."""
+
+    def observe_changed(self, resource: Resource, changed: Collection[str]) -> Observed:
+        """As `observe`; values that an update of these keys cannot affect may be `Unknown`."""
+
+
 @dataclass
 class Run:
     """A running apply: what does the work, records it and shows it.
@@ -404,8 +412,15 @@ def _verify(resource: Resource, provider: Provider, change: Change) -> None:
 
     What an update did not touch gets time to settle: PostgreSQL's resource also shows parameters
     that Patroni's may be changing right now. So does a new resource that seems absent, as a
-    cluster's does if its servers miss one question.
+    cluster's does if its servers miss one question. That time begins after the first look, which
+    takes as long as the change is large.
     """
+    changed = change.changed
+
+    def look() -> Observed:
+        if change.action is Action.UPDATE and isinstance(provider, ObservesChanges):
+            return provider.observe_changed(resource, changed)
+        return provider.observe({resource.address: resource}).get(resource.address)
 
     def is_final(seen: Observed) -> bool:
         if seen is None:
@@ -413,15 +428,11 @@ def _verify(resource: Resource, provider: Provider, change: Change) -> None:
         if change.action is not Action.UPDATE or not isinstance(seen, Present):
             return True
         wrong = _wrong(resource, seen)
-        return not wrong or any(key in change.changed for key in wrong)
+        return not wrong or any(key in changed for key in wrong)
 
-    observed = latest(
-        lambda: provider.observe({resource.address: resource}).get(resource.address),
-        is_final,
-        deadline=OTHERS_SECONDS,
-        interval=(0.2, 1.0),
-        what=f"{resource.address} to be as planned",
-    )
+    if not is_final(observed := look()):
+        what = f"{resource.address} to be as planned"
+        observed = latest(look, is_final, deadline=OTHERS_SECONDS, interval=(0.2, 1.0), what=what)
     if isinstance(observed, Unknown):
         raise NotReady(f"{resource.address} was changed, but cannot be checked: {observed.reason}")
     if observed is None:

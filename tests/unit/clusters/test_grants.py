@@ -119,7 +119,7 @@ def test_a_group_has_its_schema_and_no_other() -> None:
     moved = Objects(
         "table", "b", ["b.t"], entries=[Entry(group.name, "SELECT"), Entry("x", "DELETE")]
     )
-    catalog = Catalog([Objects("schema", "a", ["a"]), moved], creators=["o"])
+    catalog = Catalog([Objects("schema", "a", ["a"]), moved], creators={"a": ["o"], "b": ["x"]})
     assert sorted(statements(catalog, group)) == [
         'alter default privileges for role "o" in schema "a" grant SELECT on sequences to G',
         'alter default privileges for role "o" in schema "a" grant SELECT on tables to G',

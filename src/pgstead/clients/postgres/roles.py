@@ -6,11 +6,12 @@ import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, LiteralString, NamedTuple
+from typing import Final, LiteralString
 
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.clients import scram
+from pgstead.clients.postgres.memberships import Membership, Memberships
 from pgstead.clients.postgres.statements import AlreadyExists, Statements
 from pgstead.errors import ClientError
 from pgstead.membership import GRANT_GROUPS
@@ -18,12 +19,16 @@ from pgstead.membership import GRANT_GROUPS
 FIRST_WITH_GRANTORS = 160000
 """Since then, a membership exists once for each role that has granted it."""
 
-_INHERITED_OTHERWISE: Final = """
-from pg_catalog.pg_auth_members as m
-where member = pg_authid.oid and (to_jsonb(m) ->> 'inherit_option')::bool <> rolinherit
-  and not to_jsonb(m) @> '{"inherit_option": false, "set_option": false}'"""
-"""A role's memberships that contradict its attribute INHERIT. One that only lets it manage the
-group, as CREATEROLE gives to a role's creator, is not meant to confer the group's rights."""
+_ONLY_MANAGES: Final = """to_jsonb(m) @> '{"inherit_option": false, "set_option": false}'"""
+_INHERITED: Final = "coalesce((to_jsonb(m) ->> 'inherit_option')::bool, rolinherit)"
+_MEMBERSHIPS: Final = "pg_auth_members as m join pg_authid on pg_authid.oid = member"
+
+_CONNECTING = """
+select distinct case when grantee <> 0 then pg_get_userbyid(grantee)::text end,
+  datname = 'postgres', datistemplate
+from pg_database, aclexplode(nullif(coalesce(datacl, acldefault('d', datdba)), '{}'))
+where privilege_type = 'CONNECT'
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,39 +62,33 @@ class RoleSeen:
     inherits_otherwise: Sequence[str] = ()
 
 
-class _Membership(NamedTuple):
-    """The grantors of a membership, and the options of GRANT that their grants add up to."""
-
-    grantors: list[str]
-    options: str
-
-
 class RoleStatements(Statements):
     """The part of `PostgresClient` that reads and changes roles."""
 
     def roles(self) -> dict[str, RoleSeen]:
         """All roles but PostgreSQL's own; a superuser sees the passwords' verifiers."""
         rows = self.rows(
-            "select rolname, rolcanlogin, rolsuper, rolreplication, rolpassword,"  # noqa: S608
+            "select rolname, rolcanlogin, rolsuper, rolreplication, rolpassword,"
             " pg_catalog.concat_ws(', ',"
             " 'until ' || nullif(rolvaliduntil, 'infinity')::pg_catalog.text,"
             " 'at most ' || nullif(rolconnlimit, -1) || ' at once'), rolconnlimit,"
-            " array(select pg_catalog.pg_get_userbyid(roleid)::pg_catalog.text"
-            " from pg_catalog.pg_auth_members where member = pg_authid.oid"
-            " and not starts_with(pg_get_userbyid(roleid), %s) order by 1),"
             " rolcreatedb, case when rolvaliduntil < now() then rolvaliduntil::text else '' end,"
-            " coalesce(starts_with(rolpassword, 'md5'), false),"
-            " exists (select from pg_database as one where not datistemplate"
-            " and has_database_privilege(pg_authid.oid, one.oid, 'connect')),"
-            " exists (select from pg_database as one where datname = 'postgres'"
-            " and has_database_privilege(pg_authid.oid, one.oid, 'connect')),"
-            " rolinherit, rolbypassrls, array(select distinct pg_get_userbyid(roleid)::text"
-            f"{_INHERITED_OTHERWISE} order by 1)"
-            " from pg_catalog.pg_authid where rolname !~ '^pg_'",
-            GRANT_GROUPS,
+            " rolinherit, rolbypassrls from pg_catalog.pg_authid where rolname !~ '^pg_'"
         )
-        return {
-            name: RoleSeen(
+        memberships, connecting = self.memberships(), self.rows(_CONNECTING)
+
+        def admitted(grantees: set[str]) -> Collection[str]:
+            return {row[0] for row in rows} if None in grantees else memberships.heirs(grantees)
+
+        anywhere = admitted({role for role, _, is_template in connecting if not is_template})
+        at_home = admitted({role for role, is_postgres, _ in connecting if is_postgres})
+        found = {}
+        for name, login, superuser, replication, password, bounds, limit, *more in rows:
+            createdb, expired, inherit, bypassrls = more
+            held = memberships.of_member.get(name, ())
+            groups = {one.group for one in held if not one.group.startswith(GRANT_GROUPS)}
+            otherwise = {m.group for m in held if m.inherited != inherit and not m.only_manages}
+            found[name] = RoleSeen(
                 name,
                 login,
                 superuser,
@@ -97,11 +96,24 @@ class RoleStatements(Statements):
                 scram.parse(password or ""),
                 bounds,
                 limit,
-                tuple(dict.fromkeys(groups)),  # since PostgreSQL 16, several may have granted one
-                *more,
+                member_of=tuple(sorted(groups)),
+                createdb=createdb,
+                expired=expired,
+                md5=(password or "").startswith("md5"),
+                has_database=superuser or name in anywhere,
+                has_postgres=superuser or name in at_home,
+                inherit=inherit,
+                bypassrls=bypassrls,
+                inherits_otherwise=sorted(otherwise),
             )
-            for name, login, superuser, replication, password, bounds, limit, groups, *more in rows
-        }
+        return found
+
+    def memberships(self) -> Memberships:
+        rows = self.rows(
+            "select pg_get_userbyid(roleid)::text, rolname::text,"  # noqa: S608
+            f" {_INHERITED}, {_ONLY_MANAGES} from {_MEMBERSHIPS}"
+        )
+        return Memberships(Membership(*row) for row in rows)
 
     def groups(self, role: str) -> tuple[str, ...]:
         """The roles whose member a role is, directly or not, and itself. Raises `ClientError`."""
@@ -160,8 +172,9 @@ class RoleStatements(Statements):
         """Set whether a role inherits from its groups, also from those that it has already."""
         self._execute("alter role {} inherit" if inherit else "alter role {} noinherit", name)
         memberships = self.rows(
-            "select pg_get_userbyid(roleid)::text, pg_get_userbyid(grantor)::text from pg_authid,"  # noqa: S608
-            f" lateral (select roleid, grantor {_INHERITED_OTHERWISE}) as other where rolname = %s",
+            "select pg_get_userbyid(roleid)::text, pg_get_userbyid(grantor)::text"  # noqa: S608
+            f" from {_MEMBERSHIPS} where rolname = %s"
+            f" and {_INHERITED} <> rolinherit and not {_ONLY_MANAGES}",
             name,
         )
         option: LiteralString = "true" if inherit else "false"
@@ -197,33 +210,42 @@ class RoleStatements(Statements):
             self._execute("revoke {} from {}", group, name)
             return
         with self.transaction():
-            before = self._memberships(group)
-            for grantor in before[name].grantors if name in before else ():
+            its_own = self.rows(
+                "select pg_get_userbyid(grantor)::text, admin_option from pg_auth_members"
+                " where roleid = to_regrole(%s) and member = to_regrole(%s)",
+                quote_ident(group),
+                quote_ident(name),
+            )
+            before = self._options(group) if any(admin for _, admin in its_own) else {}
+            for grantor, _ in its_own:
                 self._execute("revoke {} from {} granted by {} cascade", group, name, grantor)
-            after = self._memberships(group)
+            if not before:  # it could not pass the membership on
+                return
+            after = self._options(group)
             if name in after:
                 raise ClientError(f"{self._login}: role {name} is still a member of {group}")
-            for member, (_, options) in before.items():
-                if member != name and (member not in after or after[member].options != options):
+            for member, options in before.items():
+                if member != name and after.get(member) != options:
                     self._execute(f"grant {{}} to {{}} with {options}", group, member)
 
-    def _memberships(self, group: str) -> dict[str, _Membership]:
-        """The memberships in a role, by member; for PostgreSQL 16 and newer."""
+    def _options(self, group: str) -> dict[str, str]:
+        """The options of GRANT that each member's grants add up to; for PostgreSQL 16 and newer."""
         rows = self.rows(
-            "select pg_get_userbyid(member)::text, array_agg(pg_get_userbyid(grantor)::text),"
+            "select pg_get_userbyid(member)::text,"
             " concat('admin ', bool_or(admin_option)::text, ', inherit ',"
             " bool_or(inherit_option)::text, ', set ', bool_or(set_option)::text)"
-            " from pg_auth_members where pg_get_userbyid(roleid) = %s group by 1",
-            group,
+            " from pg_auth_members where roleid = to_regrole(%s) group by 1",
+            quote_ident(group),
         )
-        return {member: _Membership(*more) for member, *more in rows}
+        return dict(rows)
 
     def grant_execute(self, function: LiteralString, role: str) -> None:
         """Let a role call a function; the function is given with its arguments' types."""
         self._execute(f"grant execute on function {function} to {{}}", role)
 
-    def grant_connect(self, database: str, role: str) -> None:
-        self._execute("grant connect on database {} to {}", database, role)
+    def grant_connect(self, database: str, role: str, *others: str) -> None:
+        statement = "grant connect on database {} to {}" + ", {}" * len(others)
+        self._execute(statement, database, role, *others)
 
     def drop_role(self, name: str) -> None:
         """Remove a role, unless it owns something or has rights somewhere.
@@ -231,13 +253,14 @@ class RoleStatements(Statements):
         The memberships that it has granted stay.
         """
         with self.transaction():
-            passed_on = self.rows(
-                "select distinct pg_get_userbyid(roleid)::text from pg_auth_members"
-                " where pg_get_userbyid(grantor) = %s",
-                name,
-            )
-            for (group,) in passed_on if self.version >= FIRST_WITH_GRANTORS else ():
-                self.revoke_role(group, name)
+            if self.version >= FIRST_WITH_GRANTORS:
+                passed_on = self.rows(
+                    "select distinct pg_get_userbyid(roleid)::text from pg_auth_members"
+                    " where grantor = to_regrole(%s)",
+                    quote_ident(name),
+                )
+                for (group,) in passed_on:
+                    self.revoke_role(group, name)
             self._execute("drop role if exists {}", name)
 
 

@@ -85,10 +85,15 @@ def make_ready(server: PostgresClient) -> None:
 
 
 def databases(server: PostgresClient) -> list[str]:
-    """The databases that may have a copy of the function, templates too."""
+    """The databases that may have a copy of the function, templates too.
+
+    The shared catalog pg_shdepend knows where the pooler's role may call a function.
+    """
     rows = server.rows(
         "select datname from pg_catalog.pg_database"
-        " where datallowconn and datname <> 'postgres' and datconnlimit <> -2 order by 1"
+        " where datallowconn and datname <> 'postgres' and datconnlimit <> -2"
+        " and oid in (select dbid from pg_shdepend where classid = 'pg_proc'::regclass"
+        " and refclassid = 'pg_authid'::regclass and refobjid = to_regrole('pgbouncer')) order by 1"
     )
     return [row[0] for row in rows]
 

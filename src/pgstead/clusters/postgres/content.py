@@ -14,6 +14,7 @@ from pgstead.membership import Database, PostgresAccess, Role
 from pgstead.modules.parts.extensions import STATEMENTS
 from pgstead.modules.parts.locales import FIRST_WITH_ICU, Locale
 from pgstead.platforms.base import Digest
+from pgstead.waiting import counting
 
 OTHER = "unknown to pgstead"
 NONE = "none"
@@ -332,15 +333,17 @@ def converge(server: PostgresClient, access: PostgresAccess) -> None:
         server.commit_locally()
     wanted = [one for one in access.databases if not one.drop]
     missing = [one for one in wanted if one.name not in databases]
-    for database in access.databases:
-        if database.drop and database.name in databases:  # a role that owns none can go
-            server.drop_database(database.name)
+    going = [one.name for one in access.databases if one.drop and one.name in databases]
+    with counting("the databases to be dropped", going) as names:
+        for name in names:  # a role that owns none can go
+            server.drop_database(name)
     with server.transaction(flush=not missing):
         _roles(server, access.roles, roles)
-    for database in wanted:
-        if database in missing:
+    with counting("the databases to be created", missing) as each:
+        for database in each:
             server.create_database(database.name, database.owner, _options(server, database))
-        elif databases[database.name].owner != database.owner:
+    for database in wanted:
+        if database.name in databases and databases[database.name].owner != database.owner:
             server.alter_database_owner(database.name, database.owner)
     for role in access.roles:
         if role.drop and role.name in roles:  # its databases have their new owners by now
@@ -357,8 +360,9 @@ def count_statements(server: PostgresClient) -> None:
 
 
 def _roles(server: PostgresClient, wanted: Sequence[Role], there: Mapping[str, RoleSeen]) -> None:
-    for role in reversed(wanted):
-        if not role.drop:
+    staying = [role for role in reversed(wanted) if not role.drop]
+    with counting("the roles to be as the stack file says", staying) as each:
+        for role in each:
             _role(server, role, there.get(role.name))
     for role in wanted:  # once all of them are there
         _join(server, role, there[role.name].member_of if role.name in there else ())
@@ -367,12 +371,10 @@ def _roles(server: PostgresClient, wanted: Sequence[Role], there: Mapping[str, R
 def _join(server: PostgresClient, role: Role, groups: Collection[str]) -> None:
     if role.member_of is None or role.drop:
         return
-    for group in role.member_of:
-        if group not in groups:
-            server.grant_role(group, role.name)
-    for group in groups:
-        if group not in role.member_of:
-            server.revoke_role(group, role.name)
+    for group in sorted(set(role.member_of).difference(groups)):
+        server.grant_role(group, role.name)
+    for group in sorted(set(groups).difference(role.member_of)):
+        server.revoke_role(group, role.name)
 
 
 def _options(server: PostgresClient, database: Database) -> Mapping[str, str]:

@@ -23,9 +23,19 @@ from pgstead.clusters.postgres.provider import (
     is_following,
     targets,
 )
-from pgstead.engine.resource import Attribute, Recorded, Resource, Step, Steps, Value
+from pgstead.engine.resource import (
+    Attribute,
+    Observed,
+    Recorded,
+    Resource,
+    Step,
+    Steps,
+    Unknown,
+    Value,
+)
 from pgstead.machine import OnChange
 from pgstead.membership import Slot
+from pgstead.waiting import counting
 
 KIND = "extensions"
 
@@ -92,19 +102,31 @@ class ExtensionsProvider(PrimaryProvider):
         super().__init__(map(resource_of, targets(groups).values()), recorded, previous)
         self.warn = warn
 
-    def _seen(self, target: Target, primary: str) -> Iterable[tuple[str, Value]]:
+    def observe_changed(self, resource: Resource, changed: Collection[str]) -> Observed:
+        """Implements `engine.apply.ObservesChanges`: it logs in to the changed databases only."""
+        return self._from_primary(resource.address, partial(self._seen, only=changed))
+
+    def _seen(
+        self, target: Target, primary: str, only: Collection[str] | None = None
+    ) -> Iterable[tuple[str, Value | Unknown]]:
         with connected(target, primary, self.previous) as server:
             databases = server.databases()
             there = {one.name: one.database for one in server.logical_slots()}
         for slot in _slots(target):
             yield slots.key(slot.name), there.get(slot.name)
+        asked = []
         for name, wanted in _wanted(target).items():
             held = databases.get(name)
-            if held is not None and (held.invalid or not held.allows_connections):
+            if only is not None and name not in only:
+                yield name, Unknown("was not changed")
+            elif held is not None and (held.invalid or not held.allows_connections):
                 # It cannot be asked until it is repaired, which must not wait for this.
                 before = self.recorded.get(_address(target))
                 yield name, before.values.get(name) if before else None
             elif held is not None:
+                asked.append((name, wanted))
+        with counting("the extensions of the databases to be checked", asked) as each:
+            for name, wanted in each:
                 with connected(target, primary, self.previous, database=name) as server:
                     if (there_now := described(server, wanted)) != listed(wanted):
                         self._warn_of_scripts(server, target, name, wanted)
@@ -126,11 +148,10 @@ class ExtensionsProvider(PrimaryProvider):
         target: Target = self.wanted[resource.address].body
         if is_following(target):
             return
-        for name, wanted in _wanted(target).items():
-            if name in changed:
-                yield Step(
-                    f"extensions of database {name}", partial(self._in, target, name, wanted)
-                )
+        names = [name for name in _wanted(target) if name in changed]
+        if names:  # one step for all: each step stores the state, which grows with the databases
+            title = f"extensions of database{'s' if names[1:] else ''} {some(names)}"
+            yield Step(title, partial(self._extend, target, set(names)))
         for slot in _slots(target):
             if slots.key(slot.name) in changed:
                 yield Step(f"replication slot {slot.name}", partial(self._slot, target, slot))
@@ -140,12 +161,15 @@ class ExtensionsProvider(PrimaryProvider):
             if not any(one.name == slot.name for one in server.logical_slots()):
                 server.create_slot(slot.name, slot.plugin)
 
-    def _in(self, target: Target, database: str, wanted: Collection[str]) -> None:
-        with changing(target, self.previous, database) as server:
-            extend(server, wanted, target.search_path)
-            for one in target.access.databases:
-                if one.name == database and one.grants:  # default privileges reach extensions too
-                    grants.converge_in(server, target.access, one)
+    def _extend(self, target: Target, names: Collection[str]) -> None:
+        granting = grants.Pass(target.access)
+        databases = [one for one in target.access.databases if one.name in names]
+        with counting("the databases to get their extensions", databases) as each:
+            for database in each:
+                with changing(target, self.previous, database.name) as server:
+                    extend(server, database.extensions, target.search_path)
+                    if database.grants:  # default privileges reach extensions too
+                        granting.converge_in(server, database)
 
 
 def described(server: PostgresClient, wanted: Iterable[str]) -> str:

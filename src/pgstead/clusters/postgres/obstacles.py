@@ -26,9 +26,13 @@ class Obstacle(NamedTuple):
         return f"{_PREFIX}{self.label}"
 
 
+def is_obstacle(key: str) -> bool:
+    return key.startswith(_PREFIX)
+
+
 def labels(keys: Mapping[str, object]) -> dict[str, str]:
     """The labels of those attributes that are obstacles."""
-    return {key: key.removeprefix(_PREFIX) for key in keys if key.startswith(_PREFIX)}
+    return {key: key.removeprefix(_PREFIX) for key in keys if is_obstacle(key)}
 
 
 def repairable(

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import NamedTuple
 
 from pgstead.agent.common.sql import quote_ident
@@ -94,34 +95,6 @@ from pg_default_acl left join pg_namespace on pg_namespace.oid = defaclnamespace
 where defaclobjtype in ('r', 'S', 'n') and grantee <> defaclrole
 """
 
-# Only a role's members can load a dump with its default privileges. So superusers, and roles whose
-# sessions act as another, count only once they own a table: no dump of the database's owner can be
-# loaded as it is then anyway. For pg_has_role, a superuser is a member of every role.
-_CREATORS = f"""{_SCHEMAS},
-here as (select oid, datdba, datacl from pg_database where datname = current_database()),
-places (owner, acl) as (
-  select nspowner, nspacl from schemas union all select datdba, datacl from here),
-owners (role) as (
-  select datdba from here
-  union select relowner from pg_class as c join schemas on schemas.oid = relnamespace
-  where relkind in ('r', 'p') and not of_extension
-    and c.oid not in (select objid from members where classid = 'pg_class'::regclass)),
-acting (role, setting) as (
-  select distinct on (setrole) setrole, setting
-  from pg_db_role_setting, unnest(setconfig) as setting, here
-  where setdatabase in (0, here.oid) and starts_with(setting, 'role=')
-  order by setrole, setdatabase desc),
-allowed (role) as (
-  select owner from places
-  union select grantee from places, aclexplode(nullif(acl, '{{}}'))
-  where privilege_type = 'CREATE' and grantee <> 0)
-select rolname::text from pg_roles
-where rolname !~ '^pg_' and not starts_with(rolname, %s)
-  and exists (select from allowed where pg_has_role(pg_roles.oid, role, 'member'))
-  and (oid in (select role from owners) or not rolsuper and not exists (
-    select from acting where role = oid and setting not in ('role=none', 'role=' || rolname)))
-"""  # noqa: S608 - constants only
-
 _PROTECTED_PARENTS = """
 select oid::regclass::text from pg_class
 where relrowsecurity and relpersistence <> 't'
@@ -174,9 +147,9 @@ class Default(NamedTuple):
     privilege: str
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Catalog:
-    """What a database holds; `creators` are the roles that may create something in it.
+    """What a database holds; `creators` may create something in a schema, or under None in any.
 
     `protected_parents` are tables with row-level security that have partitions or children. Default
     privileges would open each new one of those, so no future table is covered while there is one.
@@ -184,14 +157,14 @@ class Catalog:
 
     objects: Sequence[Objects]
     defaults: Collection[Default] = ()
-    creators: Collection[str] = ()
+    creators: Mapping[str | None, Collection[str]] = field(default_factory=dict)
     protected_parents: Collection[str] = ()
 
-    @property
+    @cached_property
     def schemas(self) -> set[str]:
         return {one.schema for one in self.objects}
 
-    @property
+    @cached_property
     def grantees(self) -> set[str]:
         on_objects = {entry.grantee for one in self.objects for entry in one.entries}
         return on_objects | {one.grantee for one in self.defaults}
@@ -244,8 +217,8 @@ def as_grantor(grantor: str | None, statement: str) -> str:
     return f"set local role {quote_ident(grantor)}; {statement}; set local role none"
 
 
-def read(server: PostgresClient, leaving: Collection[str] = ()) -> Catalog:
-    """The database that `server` is connected to; without the defaults of `leaving` roles."""
+def read(server: PostgresClient) -> Catalog:
+    """The database that `server` is connected to, without its `creators`."""
     own = list(OWN_SCHEMAS)
     with server.patiently("the list of privileges"), server.transaction():
         server.rows("set local jit to off")  # compiling would take longer than the query
@@ -253,10 +226,8 @@ def read(server: PostgresClient, leaving: Collection[str] = ()) -> Catalog:
             Objects(kind, schema, sorted(names), origin, lockable, _entries(acl), owner)
             for kind, schema, names, origin, lockable, acl, owner in server.rows(_OBJECTS, own)
         ]
-        creators = {name for (name,) in server.rows(_CREATORS, own, GRANT_GROUPS)}
         parents = [name for (name,) in server.rows(_PROTECTED_PARENTS)]
-    staying = [one for one in defaults(server) if one.creator not in leaving]
-    return Catalog(objects, staying, creators - set(leaving), parents)
+        return Catalog(objects, defaults(server), protected_parents=parents)
 
 
 def _entries(acl: Iterable[Sequence[str]] | None) -> list[Entry]:
@@ -270,30 +241,34 @@ def defaults(server: PostgresClient) -> list[Default]:
 
 def repairs(catalog: Catalog, groups: Collection[Group]) -> list[Repair]:
     """What gives the groups exactly their privileges. Future objects come first: none is missed."""
-    names = {group.name for group in groups}
-    held = {one for one in catalog.defaults if one.grantee in names}
+    by_name = {group.name: group for group in groups}
+    held = {one for one in catalog.defaults if one.grantee in by_name}
     wanted = {one for group in groups for one in _wanted_defaults(catalog, group)}
     covered = {(default.creator, default.kind, default.grantee) for default in held}
-    return [
-        *of_defaults(wanted - held, lacks=True),
-        *of_defaults(held - wanted, lacks=False),
-        *(
-            repair
-            for group in groups
-            for objects in catalog.objects
-            for repair in _of_objects(objects, group, covered)
-        ),
-    ]
+    found = [*of_defaults(wanted - held, lacks=True), *of_defaults(held - wanted, lacks=False)]
+    entitled: dict[str | None, list[str]] = {None: []}
+    for group in groups:
+        if group.level:
+            entitled.setdefault(group.schema, []).append(group.name)
+    for objects in catalog.objects:
+        names = (*entitled[None], *entitled.get(objects.schema, ()))
+        entries: dict[str, list[Entry]] = {name: [] for name in names}
+        for entry in objects.entries:
+            if entry.grantee in by_name:
+                entries.setdefault(entry.grantee, []).append(entry)
+        for name, its in entries.items():
+            found += _of_objects(objects, by_name[name], its, covered)
+    return found
 
 
 def _wanted_defaults(catalog: Catalog, group: Group) -> Iterator[Default]:
-    if group.level is None or group.schema not in (None, *catalog.schemas):
+    if group.level is None:
         return
     for kind, privileges in PRIVILEGES[group.level].items():
         if kind == "table" and catalog.protected_parents:
             continue
         if kind != "schema" or group.schema is None:
-            for creator in catalog.creators:
+            for creator in catalog.creators.get(group.schema, ()):
                 yield from (Default(creator, group.schema, kind, group.name, p) for p in privileges)
 
 
@@ -308,9 +283,12 @@ def of_defaults(found: Iterable[Default], *, lacks: bool) -> Iterator[Repair]:
 
 
 def _of_objects(
-    objects: Objects, group: Group, covered: Collection[tuple[str, str, str]]
+    objects: Objects,
+    group: Group,
+    entries: Iterable[Entry],
+    covered: Collection[tuple[str, str, str]],
 ) -> Iterator[Repair]:
-    """`covered` are the creators, kinds and groups for which there are default privileges."""
+    """`entries` are the group's; `covered` the creators, kinds and groups of default privileges."""
     kind, origin = objects.kind, objects.origin
     if kind == "column":
         return
@@ -319,9 +297,8 @@ def _of_objects(
         # An extension may run what its tables say, as a superuser: nobody gets to write them.
         wanted = PRIVILEGES[group.level if origin == "user" else "read"][kind]
     held: dict[str | None, set[str]] = {None: set()}
-    for entry in objects.entries:
-        if entry.grantee == group.name:
-            held.setdefault(entry.grantor, set()).add(entry.privilege)
+    for entry in entries:
+        held.setdefault(entry.grantor, set()).add(entry.privilege)
     repair = Repair(False, (), group.name, kind, objects.names, objects.lockable)
     if missing := tuple(sorted(wanted - held[None])):
         was_given = (objects.owner, kind, group.name) in covered
@@ -379,15 +356,18 @@ def some_of(names: Collection[str], most: int = 3) -> str:
     return some(sorted(names), most)
 
 
-def repair(server: PostgresClient, groups: Collection[Group], leaving: Collection[str]) -> None:
+def repair(
+    server: PostgresClient, groups: Collection[Group], look: Callable[[], Catalog]
+) -> Catalog:
     """Give the groups exactly their privileges, while applications go on; the catalog confirms it.
 
-    Raises `NotReady` if it no longer gets on, as when other transactions hold a table.
+    `look` reads that catalog, and its last answer is returned. Raises `NotReady` if it no longer
+    gets on, as when other transactions hold a table.
     """
     fewest, end = math.inf, math.inf
     failed: dict[str, str] = {}
     with waiting_for("the privileges to be changed", math.inf) as shown:
-        while needed := repairs(read(server, leaving), groups):
+        while needed := repairs(catalog := look(), groups):
             count = sum(len(repair.names) for repair in needed)
             if count < fewest:
                 fewest, end = count, time.monotonic() + BUSY_SECONDS
@@ -396,6 +376,7 @@ def repair(server: PostgresClient, groups: Collection[Group], leaving: Collectio
             else:
                 pause(0.5)
             failed = _apply(server, needed, shown)
+    return catalog
 
 
 def _apply(server: PostgresClient, needed: Sequence[Repair], shown: Wait) -> dict[str, str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -205,7 +205,11 @@ class PostgresProvider(ClusterProvider):
         self.machines, self.platform, self.digest = groups.machines, platform, digest
         self.previous = previous
 
-    def _observe(self, address: str) -> Observed:
+    def observe_changed(self, resource: Resource, changed: Collection[str]) -> Observed:
+        """Implements `engine.apply.ObservesChanges`: it logs in to the affected databases only."""
+        return self._observe(resource.address, changed)
+
+    def _observe(self, address: str, changed: Collection[str] | None = None) -> Observed:
         target = self.targets.get(address)
         if target is None:
             return Present({})
@@ -222,7 +226,7 @@ class PostgresProvider(ClusterProvider):
         # A standalone server that has just answered exists, whether it is recorded or not.
         alone = target.scope is None
         there = target.servers if alone else those_made(target.servers, self.recorded)
-        looked = for_each(partial(self._look, target, primary), {primary, *there})
+        looked = for_each(partial(self._look, target, primary, changed=changed), {primary, *there})
         found = looked[primary]
         if isinstance(found, Denied):
             return self._locked(target, found)
@@ -266,7 +270,9 @@ class PostgresProvider(ClusterProvider):
         values: dict[str, Value | Unknown] = dict.fromkeys(unseen, Unknown(reason))
         return Present({**values, key: content.OTHER}, (error.message,))
 
-    def _look(self, target: Target, primary: str, machine: str) -> Looked | ClientError:
+    def _look(
+        self, target: Target, primary: str, machine: str, changed: Collection[str] | None = None
+    ) -> Looked | ClientError:
         """What a server holds and runs with, over one connection to each."""
         earlier = partial(earlier_passwords, target, self.previous)
         held: dict[str, Value | Unknown] = {}
@@ -285,7 +291,9 @@ class PostgresProvider(ClusterProvider):
                     held.update(_slots(target, there))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                     inside = partial(self._inside, target, machine)
-                    granted = grants.seen(server, target.access, inside, self._values(target))
+                    access, known = target.access, self._values(target)
+                    only = None if changed is None else grants.affected(server, access, changed)
+                    granted = grants.seen(server, access, inside, known, only=only)
         except ClientError as error:
             return error
         return Looked(held, configuration, notes, granted, there)
@@ -315,7 +323,7 @@ class PostgresProvider(ClusterProvider):
 
     def _fill(self, target: Target) -> None:
         """Create roles and databases, and give a new server time to apply its settings."""
-        self._converge(target, alone=True)
+        self._converge(target)
         _agreed(target, self.previous, SETTINGS_SECONDS)
 
     def _wait(self, target: Target) -> None:
@@ -336,7 +344,7 @@ class PostgresProvider(ClusterProvider):
             title = f"let role {role.name} log in again, through the server's local socket"
             yield Step(title, partial(self._regain, target))
         if any(not content.is_by_hand(key) for key in changed) and not is_following(target):
-            yield Step("roles and databases", partial(self._converge, target))
+            yield Step("roles and databases", partial(self._converge, target, changed))
         waits: PatroniScope | None = None
         for machine in target.servers:
             prefix = content.guc_key(machine, "")
@@ -372,18 +380,23 @@ class PostgresProvider(ClusterProvider):
             error=lambda: str(shut_out(target, self.previous) or ""),
         )
 
-    def _converge(self, target: Target, *, alone: bool = False) -> None:
-        """Create what is missing; a new cluster has no standby yet that could confirm a commit."""
-        primary = wait_primary(target)
-        inside = partial(self._inside, target, primary, alone=alone)
+    def _converge(self, target: Target, changed: Collection[str] | None = None) -> None:
+        """Apply the `changed` keys; None is everything, for a new cluster.
+
+        That has no standby yet that could confirm a commit.
+        """
+        primary, access = wait_primary(target), target.access
+        inside = partial(self._inside, target, primary, alone=changed is None)
         with inside(content.HOME) as server:
-            for slot in target.access.slots:
+            for slot in access.slots:
                 if slot.drop and target.scope is None:
                     server.drop_slot(slot.name)
-            grants.release(server, target.access, inside)
-            content.converge(server, target.access)
-            grants.converge(server, target.access, inside, self._values(target))
-            if target.access.counts_statements:
+            before = grants.affected(server, access, changed or ())
+            grants.release(server, access, inside)
+            content.converge(server, access)
+            only = None if changed is None else before | grants.affected(server, access, changed)
+            grants.converge(server, access, inside, self._values(target), only=only)
+            if access.counts_statements:
                 content.count_statements(server)
 
     def _reset(self, target: Target, machine: str) -> None:
@@ -431,6 +444,11 @@ class PrimaryProvider(ClusterProvider):
         self.previous = previous
 
     def _observe(self, address: str) -> Observed:
+        return self._from_primary(address, self._seen)
+
+    def _from_primary(
+        self, address: str, seen: Callable[[Target, str], Iterable[tuple[str, Value | Unknown]]]
+    ) -> Observed:
         wanted = self.wanted.get(address)
         if wanted is None:
             return None  # what has left the stack file stays in its databases
@@ -442,12 +460,12 @@ class PrimaryProvider(ClusterProvider):
             made = self._was_made(target.address)
             return Unknown(f"{target.address} has no primary that answers") if made else None
         try:
-            return Present(dict(self._seen(target, primary)))
+            return Present(dict(seen(target, primary)))
         except ClientError as error:
             return Unknown(error.message) if self._was_made(address) else None
 
     @abstractmethod
-    def _seen(self, target: Target, primary: str) -> Iterable[tuple[str, Value]]:
+    def _seen(self, target: Target, primary: str) -> Iterable[tuple[str, Value | Unknown]]:
         """The values of its attributes on that machine. Raises `ClientError`."""
 
 

@@ -76,8 +76,9 @@ def hba_lines(
 
 def _for_tests(rules: Sequence[Rule], creators: Sequence[str]) -> Iterator[Rule]:
     """Django and Rails connect to postgres, and create test_NAME and NAME_test."""
+    order = {role: number for number, role in enumerate(creators)}
     for rule in rules:
-        roles = tuple(role for role in creators if role in rule.roles or not rule.roles)
+        roles = tuple(sorted(order.keys() & (rule.roles or creators), key=order.__getitem__))
         if roles and rule.databases:
             tests = (test for name in rule.databases for test in (f"test_{name}", f"{name}_test"))
             yield rule.model_copy(update={"roles": roles, "databases": ("postgres", *tests)})

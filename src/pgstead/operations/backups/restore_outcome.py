@@ -127,11 +127,12 @@ def converge_content(
         databases = server.databases()
         notes += kept.warnings()
         try:
-            converge(server, kept.applied(access))
+            granting = grants.Pass(kept.applied(access))
+            converge(server, granting.access)
             for database in access.databases:
                 if database.grants is not None and not database.drop:
                     with _connected(session, target, primary, database.name) as inside:
-                        grants.converge_in(inside, kept.applied(access), database)
+                        granting.converge_in(inside, database)
         except (ClientError, NotReady) as error:  # the data is restored, so the restore must end
             notes.append(f"not all roles and databases are as the stack file says: {error.message}")
         notes += (

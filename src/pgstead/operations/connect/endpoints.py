@@ -14,6 +14,7 @@ from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.computer import is_linux
 from pgstead.connection import Connection, Endpoint, Target, passfile_line
 from pgstead.drivers import Driver
+from pgstead.engine.resource import Recorded
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
@@ -45,7 +46,7 @@ def connections(
     """
     address, access, _, endpoints = _postgres(session.machines, direct=direct)
     who, held = _administrator(access, database) if admin else _identity(access, role, database)
-    password = _applied(session, address, who)
+    password = _applied(session, address, who, session.state.recorded())
     authority, passfile = session.client_folder / AUTHORITY, _passfile(session, who)
     _write_passfile(passfile, who, password)
     refresh_files(session)
@@ -117,8 +118,9 @@ def refresh_files(session: Session) -> None:
         address, access, ca, _ = _postgres(session.machines)
         files = {_passfile(session, one): one for one in (access.superuser, *access.roles)}
         known = {file: one for file, one in files.items() if not one.drop and file.exists()}
+        recorded = session.state.recorded()
         for file, role in known.items():
-            _write_passfile(file, role, _applied(session, address, role))
+            _write_passfile(file, role, _applied(session, address, role, recorded))
         if known:
             write_private(session.client_folder / AUTHORITY, ca)
         if (both := session.client_folder / AUTHORITIES).exists():
@@ -264,7 +266,7 @@ def _unknown(what: str, name: str, known: Iterable[str]) -> SpecError:
     )
 
 
-def _applied(session: Session, address: str, role: Role) -> str:
+def _applied(session: Session, address: str, role: Role, recorded: Mapping[str, Recorded]) -> str:
     """The password that the server knows, since the one in the stack file may be newer.
 
     After an interrupted change that is unknown, and the stack file's is used. A closed server's
@@ -274,8 +276,7 @@ def _applied(session: Session, address: str, role: Role) -> str:
     if withheld and role == _postgres(session.machines)[1].superuser:
         return withheld
     key = password_key(role.name)
-    recorded = session.state.recorded().get(address)
-    applied = recorded.values.get(key) if recorded else None
+    applied = recorded[address].values.get(key) if address in recorded else None
     for password in session.materials.server_passwords(f"{address}/{key}"):
         if session.materials.digest(password) == applied:
             return password
