@@ -129,6 +129,15 @@ def test_a_group_has_its_schema_and_no_other() -> None:
     assert statements(catalog, Group("pgstead:shop:read:later", "read", "later")) == []
 
 
+def test_default_privileges_of_a_role_that_cannot_create_there_are_revoked() -> None:
+    group = Group("pgstead:shop:read:a", "read", "a")
+    schema = Objects("schema", "a", ["a"], entries=[Entry(group.name, "USAGE")])
+    held = [Default("x", "a", "table", grantee, "SELECT") for grantee in (group.name, "bob")]
+    found = repairs(Catalog([schema], held, {None: ["x"], "a": []}), [group])
+    assert [(one.group, one.by_hand) for one in found] == [(group.name, False)]
+    assert list(in_words(found)) == ['too wide on what is created by "x"']
+
+
 def test_a_schema_that_came_later_is_told_from_a_revoked_one() -> None:
     group, objects = Group("pgstead:shop:read:a", "read", "a"), [Objects("schema", "a", ["a"])]
     assert Catalog(objects).is_new_to(group)

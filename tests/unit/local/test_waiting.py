@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -7,7 +8,7 @@ import pytest
 
 from pgstead.agent.common.progress import Amount, progress_text
 from pgstead.errors import ClientError, NotReady
-from pgstead.waiting import under_way, wait
+from pgstead.waiting import counting, under_way, wait, waiting_for
 
 
 @dataclass
@@ -205,3 +206,16 @@ def test_slow_questions_leave_time_to_see_work_that_gets_on() -> None:
         clock=time.clock,
         sleep=time.sleep,
     )
+
+
+def test_a_count_has_no_limit_and_shows_a_long_wait_inside_it() -> None:
+    def shown() -> tuple[str, float]:
+        (one,) = (one for one in under_way() if one.what == "the letters")
+        return one.reason, one.left
+
+    with counting("the letters", "abc") as letters:
+        assert [next(letters), next(letters)] == ["a", "b"]
+        with waiting_for("b", 60) as inner:
+            assert shown() == ("1 of 3 are done", math.inf)
+            inner.began, inner.reason = inner.began - 10, "a lock"
+            assert shown() == ("1 of 3 are done; now waiting for b: a lock", math.inf)
