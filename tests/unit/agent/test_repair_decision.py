@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from pgstead.agent.repair.decision import (
-    DEAD_TIMELINE,
     RepairView,
     ahead_after_interruption,
     has_lost_parameters,
+    is_on_dead_timeline,
     recent_copies,
     repair_delay,
     wal_handling,
@@ -128,6 +128,16 @@ def test_parameters_that_patroni_has_lost(written: str, wanted: object, *, is_lo
     assert has_lost_parameters(file, {"tcp_keepalives_idle": wanted, "lock_timeout": 5}) is is_lost
 
 
-def test_a_timeline_that_the_leader_does_not_know() -> None:
-    assert DEAD_TIMELINE.search("ERROR:  requested timeline 5 is not in this server's history")
-    assert not DEAD_TIMELINE.search("requested timeline 3 is not a child of this server's history")
+@pytest.mark.parametrize(
+    ("said", "checkpoint_timeline", "is_dead"),
+    [
+        ("requested timeline 5 is not in this server's history", 4, True),
+        ("requested timeline 5 is not in this server's history", 5, False),
+        ("starting point 0/5000000 on timeline 5 is not in this server's history", 4, False),
+        ("requested timeline 3 is not a child of this server's history", 2, False),
+    ],
+)
+def test_a_member_that_waits_for_a_rewind_is_no_interrupted_promotion(
+    said: str, checkpoint_timeline: int, *, is_dead: bool
+) -> None:
+    assert is_on_dead_timeline([f"ERROR:  {said}"], checkpoint_timeline) is is_dead

@@ -15,12 +15,7 @@ MOST_COPIES = 3
 
 _COPIES_WINDOW, _ROOMS_WINDOW = 24 * 3600, 3600
 
-
-DEAD_TIMELINE = re.compile(r"timeline \d+ is not in this server's history")
-"""The leader's answer to a standby that asks for a timeline which it began in a broken promotion.
-
-PostgreSQL never leaves such a timeline while it runs, but it takes the newest one when it starts.
-"""
+_UNKNOWN_TIMELINE = re.compile(r"requested timeline (\d+) is not in this server's history")
 
 
 class RepairView(NamedTuple):
@@ -58,6 +53,16 @@ class RepairView(NamedTuple):
     def copying(self) -> set[str]:
         """The members that are being copied. That holds no lock, since it may take hours."""
         return {name for name, one in self.members.items() if one.get("state") == COPYING}
+
+
+def is_on_dead_timeline(logged: Iterable[str], checkpoint_timeline: int) -> bool:
+    """Whether a standby asks the leader for a timeline that it began in a broken promotion.
+
+    PostgreSQL never leaves such a timeline while it runs, but it takes the newest one when it
+    starts. A member with a checkpoint on that timeline has led there, and waits for a rewind.
+    """
+    asked = (int(number) for line in logged for number in _UNKNOWN_TIMELINE.findall(line))
+    return any(timeline != checkpoint_timeline for timeline in asked)
 
 
 def has_lost_parameters(configuration: str, parameters: Mapping[str, object]) -> bool:

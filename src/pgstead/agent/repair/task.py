@@ -22,7 +22,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pgstead.agent.common.files import read_text
-from pgstead.agent.common.pgdata import is_running, read_postmaster
+from pgstead.agent.common.pgdata import is_running, parse_controldata, read_postmaster
 from pgstead.agent.common.process import (
     TIMED_OUT,
     has_ended,
@@ -54,11 +54,11 @@ from pgstead.agent.rebuild.conditions import (
 )
 from pgstead.agent.rebuild.data_folder import control_file_damage, is_ahead
 from pgstead.agent.repair.decision import (
-    DEAD_TIMELINE,
     MOST_COPIES,
     RepairView,
     ahead_after_interruption,
     has_lost_parameters,
+    is_on_dead_timeline,
     recent_copies,
     repair_delay,
     unfinished_words,
@@ -150,9 +150,14 @@ class _Repairs:
         damage = control_file_damage(self.member.programs, self.member.data)
         logged = [] if damage else self._logged()
         damage = damage or damage_in(logged)[:300]
-        if not damage and any(map(DEAD_TIMELINE.search, logged)):
+        if not damage and is_on_dead_timeline(logged, self._checkpoint_timeline()):
             return self._leave_dead_timeline()
         return self._rebuild(damage) if damage and self._is_proven(damage) else True
+
+    def _checkpoint_timeline(self) -> int:
+        words = [f"{self.member.programs}/pg_controldata", self.member.data]
+        control = parse_controldata(run_program(words, {**os.environ, "LC_ALL": "C"}).stdout)
+        return int(control.get("Latest checkpoint's TimeLineID", 0))
 
     def _is_proven(self, damage: str) -> bool:
         """WAL that the leader has removed is no damage while a repository may have it."""
