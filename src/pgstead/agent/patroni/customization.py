@@ -9,6 +9,7 @@ from pgstead.agent.patroni.etcd_writes import skip_writes_after_a_failure
 from pgstead.agent.patroni.first_segments import mend_first_segments
 from pgstead.agent.patroni.namesakes import keep_namesakes_out, share_aliases
 from pgstead.agent.patroni.own_timeline import share_timeline_queries
+from pgstead.agent.patroni.rewind_login import rewind_as_superuser
 from pgstead.agent.patroni.slot_copies import copy_slots_in_turn
 from pgstead.agent.patroni.sockets import change_sockets
 from pgstead.agent.patroni.stale_primary import compare_forgotten_primary, require_current_keys
@@ -35,6 +36,7 @@ if __name__ == "__main__":
         keep_unlisted_slots,
         stop_without_subscribers,
         share_timeline_queries,
+        rewind_as_superuser,
     ):
         with suppress(ImportError, AttributeError):  # another program of the unit, or version
             change()

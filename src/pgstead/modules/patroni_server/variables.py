@@ -123,7 +123,7 @@ class Postgres(Model):
     rewind_password: OwnPassword | None = Field(
         default=None,
         description=(
-            "Password of the role rewind, for pg_rewind; without one, the superuser is used."
+            "Password of the role rewind, which pg_rewind uses if the superuser cannot log in."
         ),
     )
     pooler_password: OwnPassword | None = Field(
