@@ -137,7 +137,8 @@ class EtcdMember:
 class Role:
     """A PostgreSQL role. `managed_by_patroni` ones are created by Patroni's bootstrap.
 
-    What is None is left as it is on the server. One to `drop` must not be there.
+    What is None is left as it is on the server. One to `drop` must not be there. Without a
+    `connection_limit`, it gets the first of `default_limits` if it has no limit or one of those.
     """
 
     name: str
@@ -152,6 +153,13 @@ class Role:
     createdb: bool | None = None
     inherit: bool | None = None
     bypassrls: bool | None = None
+    default_limits: tuple[int, ...] = ()
+
+    def limit_instead_of(self, present: int) -> int | None:
+        """The connection limit that it should have; None if the `present` one is left alone."""
+        if self.connection_limit is None and self.default_limits:
+            return self.default_limits[0] if present in (-1, *self.default_limits) else None
+        return self.connection_limit
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,8 @@ from support.stalled_clients import SSL_REQUEST, stalled_clients, stalled_logins
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 PARAMETERS = {"max_connections": 30, "max_prepared_transactions": 2, "wal_level": "logical"}
+ROLES = {"app": {"connection_limit": 100}}
+"""With a pooler, the role could otherwise not fill the server."""
 SECRET = "a-secret-in-a-statement"
 
 Connection = psycopg.Connection[Any]
@@ -90,7 +92,7 @@ class Cluster:
 def stack(folder: Path) -> Iterator[Stack]:
     cluster = {
         "etcd": {"members": 1},
-        "postgres": {"members": 2, "parameters": PARAMETERS},
+        "postgres": {"members": 2, "parameters": PARAMETERS, "roles": ROLES},
         "load_balancer": {"members": 1, "pooler": {"mode": "session", "pool_size": 1}},
         "timings": FEW_CHECKS,
     }
@@ -120,16 +122,16 @@ def test_connections_are_checked_when_even_the_reserve_is_used_up(cluster: Clust
         with suppress(psycopg.OperationalError):
             while True:
                 cluster.connect(role)
-        assert "of them by role app" in cluster.problem("all 27 connections are in use")
+        assert "of them by role app" in cluster.problem("all 24 connections are in use")
     with pytest.raises(psycopg.OperationalError, match="too many clients"):
         cluster.connect("postgres")
-    assert "all 27 connections" in cluster.stack.run("status", "stack.yaml", code=1).stdout
+    assert "all 24 connections" in cluster.stack.run("status", "stack.yaml", code=1).stdout
 
 
 def test_clients_that_stall_before_their_login_ends(cluster: Cluster) -> None:
     server = cluster.connect().info
     with stalled_logins((server.host, server.port), 30):
-        cluster.problem("of 27 connections are held by clients that have not completed a login")
+        cluster.problem("of 24 connections are held by clients that have not completed a login")
     with stalled_clients((server.host, server.port), 200, SSL_REQUEST):
         assert "too many clients" in cluster.problem("does not answer a new session")
 
@@ -140,7 +142,7 @@ def test_the_limits_of_a_role_and_of_a_database(cluster: Cluster) -> None:
     cluster.connect(), cluster.connect()
     cluster.problem("role app uses 2 of the 2 connections")
     cluster.problem("database app uses 2 of the 2 connections")
-    admin.execute("ALTER ROLE app CONNECTION LIMIT -1; ALTER DATABASE app CONNECTION LIMIT -1")
+    admin.execute("ALTER ROLE app CONNECTION LIMIT 100; ALTER DATABASE app CONNECTION LIMIT -1")
 
 
 def test_the_head_of_a_queue_for_a_lock_is_named(cluster: Cluster) -> None:

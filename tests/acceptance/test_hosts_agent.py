@@ -68,6 +68,7 @@ def test_a_blocked_database_without_a_free_connection_is_told_everywhere(
         addresses = {name: host.address for name, host in lab.hosts.items()}
         parameters = {"max_connections": 30, "wal_level": "logical"}
         postgres = {"allowed_networks": ["10.99.0.0/24"], "parameters": parameters}
+        postgres["roles"] = {"app": {"connection_limit": 100}}  # so that it can fill the server
         balancer = {"pooler": {"mode": "session", "pool_size": 1}}
         cluster.write(
             {"postgres": postgres, "load_balancer": balancer, "timings": LONG_STALL},
@@ -115,7 +116,7 @@ def test_a_blocked_database_without_a_free_connection_is_told_everywhere(
             with suppress(psycopg.OperationalError):
                 while True:
                     connect(role)
-        inside = ("all 27 connections are in use", f"by session {holder.info.backend_pid} (role")
+        inside = ("all 24 connections are in use", f"by session {holder.info.backend_pid} (role")
         wanted = (*inside, "at the pooler")
 
         def is_told(kind: str) -> bool:

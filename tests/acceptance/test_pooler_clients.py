@@ -186,6 +186,29 @@ def test_more_clients_than_the_usual_pool_are_served(pooled: Pooled) -> None:
             assert client.execute("select 1").fetchone() == (1,)
 
 
+def test_the_clients_of_a_locked_table_leave_room_for_another_role(pooled: Pooled) -> None:
+    roles = {"shop": {}, "till": {"password": "a-long-password"}}
+    pooled.write(roles=roles, tuning="auto", postgres_params="-c max_connections=40")
+    pooled.stack.up()
+    assert pooled.stack.plan() == {}
+    shares = pooled.program and not pooled.pooler  # transaction mode
+    waiting = "select count(*) from pg_stat_activity where wait_event_type = 'Lock'"
+    with ExitStack() as opened:
+        migration = opened.enter_context(psycopg.connect(pooled.direct, dbname="shop"))
+        migration.execute("create table orders (); grant select on orders to shop")
+        migration.commit()
+        migration.execute("lock table orders")
+        for _ in range(45):
+            with suppress(psycopg.OperationalError):
+                client = pooled.connect()
+                opened.callback(client.close)
+                client.pgconn.send_query(b"table orders")
+        eventually(lambda: pooled.admin(waiting) == [21 if shares else 24], 60)
+        assert pooled.enters("till", "a-long-password")
+    pooled.write()
+    pooled.stack.up()
+
+
 def test_in_session_mode_a_client_above_the_server_s_limit_is_refused(pooled: Pooled) -> None:
     pooled.admin("create role few login password 'few' connection limit 1")
     eventually(lambda: pooled.enters("few", "few"), 30)

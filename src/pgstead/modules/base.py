@@ -11,6 +11,7 @@ from typing import Protocol
 from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
 from pgstead.membership import EtcdMember, OtherSite
+from pgstead.modules.connections.budget import Budget
 from pgstead.spec.backup import Backup
 from pgstead.spec.postgresql_mirror import PostgresqlMirror
 from pgstead.spec.source import TreePath, dotted
@@ -187,6 +188,7 @@ class Context:
     `recorded_values` are those that the state has of a resource; none for a new one.
     `edition` is that of this machine's files.
     `closed` are the clusters and servers that wait for their data (`modules.closed_servers`).
+    `budget` divides the connections of this server, or of the one behind this pooler.
     """
 
     facts: Facts
@@ -216,6 +218,7 @@ class Context:
     recorded_values: Callable[[str], Mapping[str, object]] = lambda _address: {}
     edition: Edition = Edition.CURRENT
     closed: frozenset[str] = frozenset()
+    budget: Budget | None = None
 
     @property
     def is_current(self) -> bool:

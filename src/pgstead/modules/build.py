@@ -41,6 +41,7 @@ from pgstead.modules.closed_servers import (
     without_heartbeat,
     without_slots,
 )
+from pgstead.modules.connections.servers import budgets, oversized_pools
 from pgstead.modules.etcd_server.backup import snapshot_software
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.on_call import on_call_software
@@ -136,9 +137,11 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
         own_parameters={name: each for one in tunings for name, each in one.own.items()},
         tuned=bool(tunings) and all(one.share for one in tunings),
     )
+    budget_of = budgets(parsed, tunings, context)
     made = []
     for module in modules:
-        own = replace(context, edition=former.get(resolver.name(module), Edition.CURRENT))
+        edition = former.get(resolver.name(module), Edition.CURRENT)
+        own = replace(context, edition=edition, budget=budget_of.get(module.key))
         made.append(_built(stack, module, resolver, parsed, own))
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
     built = _with_agents(without_heartbeat(stack, context.closed), built, context, former)
@@ -157,12 +160,11 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
         for module in modules
         if former.get(resolver.name(module), Edition.CURRENT) is not Edition.CURRENT
     )
+    of_others = (*shared_with_roles(built, context), *oversized_pools(parsed, budget_of))
     return Blueprint(
         machines=tuple(without_slots(_finished(one), context.closed) for one in built),
         outputs={module.key: resolver.outputs(module) for module in modules},
-        warnings=_warnings(
-            stack, built, (*of_timings, *of_editions, *shared_with_roles(built, context))
-        ),
+        warnings=_warnings(stack, built, (*of_timings, *of_editions, *of_others)),
         timings=timings,
         servers=tuple(server_settings(stack, built)),
         secrets=frozenset(

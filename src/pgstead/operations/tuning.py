@@ -10,6 +10,7 @@ from functools import partial
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import Capacity, Machine
+from pgstead.modules.connections.budget import DEFAULT_RESERVE, SUPERUSERS, own_sessions
 from pgstead.modules.tuning.servers import Tuned, keep_shares, kept_shares
 from pgstead.modules.tuning.sizing import Share, remeasured, share_of
 from pgstead.operations.session import Session
@@ -120,11 +121,19 @@ def explained(session: Session, plan: Plan) -> Plan:
 
 
 def offers(session: Session) -> Iterator[str]:
-    """A sentence for each PostgreSQL that is not tuned, unless the stack file says `off`."""
+    """A sentence for each PostgreSQL that lacks sized settings, unless the file says `off`."""
+    servers = {one.owner: one for one in session.blueprint.servers}
     for one in tunings(session):
         if one.share is None and one.is_open:
             yield (
                 f"The settings of {one.name} are not sized to its machines."
                 f" `{dotted(one.key)}: auto` sizes them and records slow statements, with a"
                 " restart; `off` ends this note."
+            )
+        elif one.share is not None and SUPERUSERS not in (server := servers[one.owner]).parameters:
+            needed = own_sessions(len(one.machines) if server.patroni else 0)
+            yield (
+                f"Applications can take the connections that pgstead needs in {one.name}."
+                f" `{SUPERUSERS}: {needed}` in `{dotted(server.place)}` keeps them free, with a"
+                f" restart; {DEFAULT_RESERVE} ends this note."
             )

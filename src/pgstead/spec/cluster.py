@@ -388,7 +388,7 @@ class Pooler(Model):
         description=(
             "The most connections to the server for each role and database; further clients wait."
             f" By default one for each client in session mode; in transaction mode {POOL_SIZE}, and"
-            " more once a client has waited for 3 s."
+            " more once a client has waited for 3 s, up to its role's share of max_connections."
         ),
     )
     max_clients: int = Field(
@@ -549,7 +549,6 @@ def risks(cluster: Cluster, never_leading: int = 0) -> Iterator[Finding]:
         if name.lower() == "wal_keep_size" and size.isdecimal() and int(size) < _LEAST_KEPT:
             words = f"is less than {_LEAST_KEPT}MB: Patroni uses its own default instead, 128MB"
             yield ("postgres", "parameters", name), words
-    yield from _under("load_balancer", _large_pools(cluster))
     yield from _under("postgres", _rules(cluster))
     if cluster.postgres.replication and cluster.postgres.maximum_lag_on_failover is not None:
         words = (
@@ -733,23 +732,6 @@ def _rules(cluster: Cluster) -> Iterator[Finding]:
                         " from anywhere; see load_balancer.allow_from"
                     ),
                 )
-
-
-def _large_pools(cluster: Cluster) -> Iterator[Finding]:
-    """One role and one database fill a pool on each load balancer."""
-    balancer = cluster.load_balancer
-    if balancer.pooler is None:
-        return
-    limit = given_connections(cluster.postgres.parameters.items())
-    needed = (balancer.pooler.pool_size or POOL_SIZE) * balancer.members
-    if limit.isdecimal() and needed >= int(limit):
-        yield (
-            ("pooler", "pool_size"),
-            (
-                f"{needed} connections by {balancer.members} load balancers are more than"
-                f" PostgreSQL takes: max_connections is {limit}"
-            ),
-        )
 
 
 def given_connections(parameters: Iterable[tuple[str, object]]) -> str:

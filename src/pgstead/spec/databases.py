@@ -37,7 +37,12 @@ class DeclaredRole(Model):
         ),
     )
     connection_limit: int | None = Field(
-        None, ge=0, description="How many connections it may have at once. By default any number."
+        None,
+        ge=0,
+        description=(
+            "How many connections it may have at once. By default any number, or with a pooler"
+            " its share of max_connections."
+        ),
     )
     drop: bool = Field(
         False,

@@ -14,7 +14,7 @@ from support.stack import SMALL, Stack, stack_in
 @shared_cluster(keep_changes=True)
 def stack(folder: Path) -> Iterator[Stack]:
     parameters = {
-        "max_connections": 50,
+        "max_connections": 70,
         "max_prepared_transactions": 5,
         "max_standby_streaming_delay": "2min",  # so that a switchover ends a report, however slow
         "pg_stat_statements.track_utility": "on",  # so that `inspect` has passwords to hide

@@ -114,7 +114,7 @@ def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     row = sessions.waiting("update orders set id = 3")
     alter = sessions.waiting("alter table orders add note text")
     reader = sessions.waiting("select * from orders")
-    with pytest.raises(psycopg.OperationalError, match="reserved"):
+    with pytest.raises(psycopg.OperationalError, match='too many connections for role "app"'):
         [sessions.open() for _ in range(sessions.most)]
 
     seen = listed(stack)

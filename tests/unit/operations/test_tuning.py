@@ -252,3 +252,23 @@ def test_memory_pressure_and_the_poolers_buffer_come_with_it(
     assert ("PG_OOM_ADJUST_VALUE=200" in server + files) is (key == "auto")
     assert ("pkt_buf = 16384" in files) is (key == "auto")
     assert all("OOMScoreAdjust=-500" in one for one in (server, *units.values()))
+
+
+def test_only_a_new_cluster_is_restarted_for_a_reserve(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file.write_text(CLUSTER % "")
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(servers, "decide_reserve", lambda *_: None)
+        up(file, ASKING)
+    assert changes(file) == {}
+    assert "`superuser_reserved_connections: 12` in `cluster.postgres.parameters`" in offers(file)
+    file.write_text(CLUSTER % "parameters: {superuser_reserved_connections: 3}")
+    assert offers(file) == ""
+
+
+def test_new_members_do_not_change_the_reserve(file: Path) -> None:
+    file.write_text(CLUSTER % "version: 15")
+    up(file, ASKING)
+    file.write_text(CLUSTER.replace("members: 2", "members: 5") % "version: 15")
+    assert settings(file)["superuser_reserved_connections"] == "14"

@@ -249,7 +249,8 @@ class Target:
         role = replace(role, login=base.login, password=base.password)
         if role.login and role.expired:  # `up` would undo this, and the next
             role = replace(role, valid_until=base.valid_until, expired=base.expired)
-        if role.login and role.connection_limit == 0:
+        has_default = declared is not None and declared.default_limits
+        if role.login and role.connection_limit in ((0, -1) if has_default else (0,)):
             role = replace(role, connection_limit=base.connection_limit)
         return role
 

@@ -39,6 +39,9 @@ begin
     execute 'revoke create on schema pgbouncer from ' || one || ' cascade';
     execute 'revoke all on function pgbouncer.secret_of from ' || one;
   end loop;
+  if to_regrole('pg_use_reserved_connections') is not null then
+    grant pg_use_reserved_connections to pgbouncer;
+  end if;
 end $$;
 grant connect on database postgres to pgbouncer;
 grant usage on schema pgbouncer to pgbouncer;
@@ -51,6 +54,8 @@ select bool_and(
   and pg_get_function_arguments(pg_proc.oid) = 'wanted text'
   and (select bool_and(rolsuper) from pg_roles where oid in (proowner, nspowner))
   and has_database_privilege(pooler.oid, 'postgres', 'connect')
+  and (coalesce(current_setting('reserved_connections', true), '0') = '0'
+    or pg_has_role(pooler.oid, to_regrole('pg_use_reserved_connections'), 'usage'))
   and has_schema_privilege(pooler.oid, pronamespace, 'usage')
   and array(select grantee from aclexplode(proacl) where grantee <> proowner) = array[pooler.oid]
   and not exists (

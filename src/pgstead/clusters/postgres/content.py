@@ -125,9 +125,9 @@ def _of_role(role: Role, digest: Digest) -> Iterator[tuple[str, Attribute]]:
     if role.member_of is not None:
         label = f"roles that {name} is a member of"
         yield f"member_of:{name}", Attribute(listed(role.member_of), OnChange.RELOAD, label)
-    if role.connection_limit is not None:
+    if (limit := role.limit_instead_of(-1)) is not None:
         label = f"connection limit of role {name}"
-        yield f"connections:{name}", Attribute(role.connection_limit, OnChange.RELOAD, label)
+        yield f"connections:{name}", Attribute(limit, OnChange.RELOAD, label)
     if role.createdb is not None:
         label = f"right of role {name} to create databases"
         yield f"createdb:{name}", Attribute(role.createdb, OnChange.RELOAD, label)
@@ -223,8 +223,9 @@ def _role_seen(
     yield f"rights:{role.name}", _rights_seen(server, role, there)
     if role.member_of is not None:
         yield f"member_of:{role.name}", listed(there.member_of)
-    if role.connection_limit is not None:
-        yield f"connections:{role.name}", there.connection_limit
+    if (limit := role.limit_instead_of(-1)) is not None:
+        stays = role.limit_instead_of(there.connection_limit) is None
+        yield f"connections:{role.name}", limit if stays else there.connection_limit
     if role.createdb is not None and not role.drop:
         yield f"createdb:{role.name}", there.createdb
     if role.inherit is not None and not role.drop:
@@ -416,8 +417,8 @@ def _role(server: PostgresClient, role: Role, there: RoleSeen | None) -> None:
                 server.grant_execute(function, role.name)
     if role.login and not (there and matching(there.verifier, {"wanted": role.password})):
         server.set_password(role.name, role.password)
-    limit = role.connection_limit
-    if limit is not None and limit != (there.connection_limit if there else -1):
+    present = there.connection_limit if there else -1
+    if (limit := role.limit_instead_of(present)) is not None and limit != present:
         server.limit_connections(role.name, limit)
     if role.createdb is not None and role.createdb != bool(there and there.createdb):
         server.allow_createdb(role.name, allowed=role.createdb)

@@ -83,7 +83,8 @@ def _of_role(role: Role, there: RoleSeen) -> Iterator[Obstacle]:
         yield Obstacle(name, f"expiry of role {name}", words, lambda s: s.end_expiry(name))
     if there.connection_limit == 0 and role.connection_limit is None:
         label, words = f"connection limit of role {name}", "it may have 0 connections"
-        yield Obstacle(name, label, words, lambda s: s.limit_connections(name, -1))
+        usual = role.limit_instead_of(-1) or -1
+        yield Obstacle(name, label, words, lambda s: s.limit_connections(name, usual))
     if role.createdb and there.createdb and not there.has_postgres:
         label = f"access of role {name} to database postgres"
         words = "it lacks CONNECT on database postgres, where it creates databases"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from pgstead.membership import Database, Grant, PostgresAccess, Role, Slot
+from pgstead.membership import POOLER, Database, Grant, PostgresAccess, Role, Slot
 from pgstead.modules.base import Context
 from pgstead.modules.parts.model import reveal
 from pgstead.spec.databases import (
@@ -31,6 +31,13 @@ def with_declared(
     there = {role.name: role for role in access.roles}
     for name, role in roles.items():
         there[name] = _role(name, role, there.get(name), context, owner)
+    if context.budget and context.budget.limits:
+        limits = context.budget.limits
+        there |= {
+            name: replace(role, default_limits=limits)
+            for name, role in there.items()
+            if _is_application(role) and not (access.pooled and name == POOLER)
+        }
     held = {database.name: database for database in access.databases}
     for name, database in databases.items():
         before = held.get(name)
@@ -43,6 +50,10 @@ def with_declared(
             grants=None if database.grants is None else tuple(_grants(database.grants)),
         )
     return replace(access, roles=tuple(there.values()), databases=tuple(held.values()))
+
+
+def _is_application(role: Role) -> bool:
+    return role.login and not (role.drop or role.superuser or role.managed_by_patroni)
 
 
 def declared_slots(slots: Mapping[str, DeclaredSlot]) -> tuple[Slot, ...]:

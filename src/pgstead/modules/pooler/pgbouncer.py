@@ -29,6 +29,7 @@ from pgstead.machine import (
 )
 from pgstead.membership import PAUSE_SECONDS, POOLER
 from pgstead.modules.base import Context
+from pgstead.modules.connections.budget import PASSWORD_CHECKS, Budget
 from pgstead.modules.parts.certificates import server_files
 from pgstead.modules.parts.hba import ANYWHERE
 from pgstead.modules.parts.postgresql import from_postgresql
@@ -102,6 +103,7 @@ def pooler_software(
     """
     local = context.facts.shares_kernel
     address, port = server
+    budget = None if context.unreachable else context.budget  # a change would replace the machine
     text = render(
         "pgstead.modules.pooler",
         "pgbouncer.ini.j2",
@@ -117,6 +119,8 @@ def pooler_software(
         version=path(VERSION),
         quiet=not context.unreachable,  # not worth replacing a machine for
         tuned=context.tuned,
+        password_checks=budget and PASSWORD_CHECKS,
+        crowded=budget and budget.is_crowded,
     )
     supervisor = _supervisor(context)
     start = script(
@@ -169,7 +173,7 @@ def pooler_software(
         files=(
             reloaded_file(CONFIGURATION, text, user, SERVICE),
             secret_file(USERS, f'"{POOLER}" {password}\n', user, SERVICE),
-            *_modes(pooler, user),
+            *_modes(pooler, budget, user),
             *scripts,
             *_rules(allow_from, console_from, user),
             *server_files(TLS, pair, owner=user, service="pgbouncer"),
@@ -209,10 +213,10 @@ def _supervisor(context: Context) -> str:
     return shlex.join((python(context.facts), "-IS", *map(path, (SUPERVISOR, RUN, *START_FILES))))
 
 
-def _modes(pooler: Pooler, user: str) -> Iterator[File]:
+def _modes(pooler: Pooler, budget: Budget | None, user: str) -> Iterator[File]:
     """The settings of each mode; the start script chooses one."""
     for mode in ("session", "transaction"):
-        values = {"mode": mode, "pooler": pooler, "usual": POOL_SIZE}
+        values = {"mode": mode, "pooler": pooler, "usual": POOL_SIZE, "budget": budget}
         text = render("pgstead.modules.pooler", "mode.ini.j2", **values)
         yield reloaded_file(f"{FOLDER}/{mode}.ini", text, user, SERVICE)
 

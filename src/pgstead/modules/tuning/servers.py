@@ -11,8 +11,10 @@ import re
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 
 from pgstead.modules.base import Context, Materials
+from pgstead.modules.connections.reserve import decide_reserve, reserve_settings
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.extensions import LIBRARIES, STATEMENTS, wanted_extensions
 from pgstead.modules.parts.postgresql import Data, installed_major
@@ -72,7 +74,7 @@ def with_tuning(
         key, first = next(iter(servers.items()))
         names = tuple(one.name for one in servers.values())
         tuned = Tuned(owner, names, _key(stack, key, first), _wanted(first))
-        if _is_tuned(tuned, list(servers.values()), context):
+        if _is_tuned(tuned, context):
             tuned = _sized(tuned, first, replace(context, module=key))
             changed |= {key: _with_settings(one, tuned.settings) for key, one in servers.items()}
         found.append(tuned)
@@ -114,7 +116,7 @@ def _key(stack: Stack, module: str, server: Server) -> TreePath:
     return (*(("cluster",) if stack.cluster else ("modules", module)), "postgres", "tuning")
 
 
-def _is_tuned(tuned: Tuned, servers: Sequence[Server], context: Context) -> bool:
+def _is_tuned(tuned: Tuned, context: Context) -> bool:
     """As the file says; else as before; else only a new cluster that asks for it."""
     if not tuned.is_open:
         return tuned.wanted != "off"
@@ -123,21 +125,33 @@ def _is_tuned(tuned: Tuned, servers: Sequence[Server], context: Context) -> bool
     if tuned.wanted is None or context.recorded(tuned.owner) not in (None, "creating"):
         return False
     # The state may have been lost, or the data kept: Patroni's file says how it ran.
-    files = (context.look(one.name, f"{patroni.DATA}/postgresql.conf") for one in servers)
-    text = next(filter(None, files), None)
+    text = _configuration(tuned, context)
     there = set(re.findall(r"^([\w.]+) = ", text or "", re.MULTILINE))
     always = {one.name for one in sized(replace(MODEST, disk=None))} - {LIBRARIES}
     return text is None or always <= there
 
 
+def _configuration(tuned: Tuned, context: Context) -> str | None:
+    files = (context.look(name, f"{patroni.DATA}/postgresql.conf") for name in tuned.machines)
+    return next(filter(None, files), None)
+
+
 def _sized(tuned: Tuned, server: Server, context: Context) -> Tuned:
+    major, given = _major(server, context), given_parameters(server)
+    version = int(major) if major else None
+    if context.materials.recall(_name(tuned.owner)) is None:
+        members = len(tuned.machines) if isinstance(server, PatroniServer) else 0
+        ran = partial(_configuration, tuned, context)
+        decide_reserve(context, tuned.owner, members, version, ran)
     timescale = _allows_for_timescale(tuned, server, context.materials)
     measured = kept_shares(context.materials, tuned.owner)
     keep_shares(context.materials, tuned.owner, measured)
     shares = {machine: _allowed(one, tuned.wanted) for machine, one in measured.items()}
     share = smallest(shares.values()) if shares else _allowed(MODEST, tuned.wanted)
-    major, given = _major(server, context), _given(server)
-    settings = sized(share, int(major) if major else None, given, timescale=timescale)
+    settings = (
+        *sized(share, version, given, timescale=timescale),
+        *reserve_settings(context.materials, tuned.owner, version, given),
+    )
     if context.facts.lacks_extension(STATEMENTS, major):
         settings = tuple(one for one in settings if one.name != LIBRARIES)
     own = {
@@ -155,7 +169,7 @@ def _allows_for_timescale(tuned: Tuned, server: Server, materials: Materials) ->
     """
     postgres = server.postgres if isinstance(server, PatroniServer) else server
     is_listed = _TIMESCALE in wanted_extensions(postgres.extensions, postgres.databases)
-    is_loaded = is_listed or _TIMESCALE in str(_given(server).get(LIBRARIES, ""))
+    is_loaded = is_listed or _TIMESCALE in str(given_parameters(server).get(LIBRARIES, ""))
     mark = f"{_name(tuned.owner)}/extension-workers"
     if is_loaded and materials.recall(_name(tuned.owner)) and not materials.recall(mark):
         return False
@@ -182,7 +196,8 @@ def _major(server: Server, context: Context) -> str | None:
     return standalone.major_of(server, context).runs
 
 
-def _given(server: Server) -> Mapping[str, object]:
+def given_parameters(server: Server) -> Mapping[str, object]:
+    """By their names in lower case."""
     if isinstance(server, PatroniServer):
         return server.postgres.given_parameters
     return parse_parameters(server.postgres_params)

@@ -21,6 +21,7 @@ from pgstead.engine.plan import Change, Plan
 from pgstead.engine.resource import Unknown
 from pgstead.errors import PgsteadError
 from pgstead.membership import PostgresAccess
+from pgstead.modules.connections.budget import POOLERS, SUPERUSERS
 from pgstead.modules.sites import pairing_of
 from pgstead.modules.tuning.sizing import GB, MODEST, Share, sized
 from pgstead.operations.session import Session
@@ -92,6 +93,7 @@ def of_settings(
     large = Share(memory=1024 * GB, cores=128, disk=10_000 * GB, rotating=True)
     pairs = zip(sized(MODEST), sized(large), strict=True)
     own = {small.name for small, big in pairs if small.value != big.value} | PATRONI_DECIDES
+    own |= {SUPERUSERS, POOLERS}
     for name in sorted({name for one in (ours, theirs) for name in one if one[name].is_set} - own):
         before, after = theirs.get(name, _Setting(None)), ours.get(name, _Setting(None))
         kind, unit = (after if name in ours else before)[1:3]

@@ -48,6 +48,7 @@ bootstrap:
         random_page_cost: "1.1"
         shared_buffers: "128MB"
         shared_preload_libraries: "pg_stat_statements"
+        superuser_reserved_connections: "14"
         tcp_keepalives_count: "3"
         tcp_keepalives_idle: "5"
         tcp_keepalives_interval: "1"

@@ -1,0 +1,1 @@
+"""How the connections of a PostgreSQL server are divided."""
