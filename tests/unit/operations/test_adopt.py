@@ -16,8 +16,9 @@ from pgstead.cli.app import app
 from pgstead.engine.resource import Observed, Recorded, Resource, Unknown
 from pgstead.errors import PlatformError, Refused, StateError
 from pgstead.operations import plan as planning
-from pgstead.operations.session import open_session
+from pgstead.operations.session import Session, open_session
 from pgstead.operations.state.adopt import Adoption, Source, adopt
+from pgstead.operations.state.recover_secrets import recover
 from pgstead.operations.state.transfer import export, moved
 from pgstead.operations.up import up
 from pgstead.platforms.base import Found
@@ -276,6 +277,20 @@ def test_what_the_stack_file_holds_needs_no_export(lost: Lost) -> None:
     assert {one.effect for one in made.pending} <= {None, "reload"}
     up(lost.file, ASKING)
     assert lost.summary().startswith("Nothing to do")
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_backups_keep_the_defaults_that_the_machines_have(
+    lost: Lost, monkeypatch: pytest.MonkeyPatch, *, is_new: bool
+) -> None:
+    backup = "backup: {repository: {folder: /srv/backups}}\npasswords: {backup: {value: KEY}}\n"
+    lost.file.write_text(STACK + backup.replace("KEY", "k" * 32))
+    text = '{"at": 7200, "blocks_from": 17}' if is_new else "{}"
+    monkeypatch.setattr(Session, "read", lambda _, __, path: text * path.endswith("backups.json"))
+    with open_session(lost.file) as session:
+        backups = recover(session).backups
+    assert backups is not None
+    assert backups.has_new_defaults == is_new
 
 
 # -- several stacks of one name

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
@@ -38,7 +39,7 @@ from pgstead.modules.parts.scripts import (
 )
 from pgstead.modules.parts.software import combine, secret_file
 from pgstead.render import render
-from pgstead.spec.backup import S3, Repository, Sftp, repository_key, seconds
+from pgstead.spec.backup import S3, Backup, Repository, Sftp, repository_key, seconds
 from pgstead.spec.machines import PackageSource
 from pgstead.spec.source import TreePath
 from pgstead.spec.time_zones import rule_of
@@ -335,6 +336,12 @@ def _program_settings(server: Server, repositories: Mapping[str, Backups], *, ch
         values["other"] = {"repository": SECOND, **of_repository(SECOND)}
     text = json.dumps(values, indent=1, ensure_ascii=False) + "\n"
     return File(PROGRAM_SETTINGS, text, owner="postgres", on_change=OnChange.RELOAD)
+
+
+def shows_new_defaults(program_settings: str | None) -> bool:
+    """Whether that file of a machine has a value that only new stacks get by default."""
+    at, major = Backup().time_of_day(is_new=True), versions.blocks_from(Backup(), is_new=True)
+    return bool(re.search(rf'"(at": {at}|blocks_from": {major})\b', program_settings or ""))
 
 
 def _script(context: Context, server: Server, repositories: Mapping[str, Backups]) -> File:

@@ -223,7 +223,7 @@ class Session:
         if self.materials.recall(BACKUP_DEFAULTS) is None:
             if self.materials.has_password(BACKUP_KEY) and self.state.recorded():
                 return False
-            self.materials.remember(BACKUP_DEFAULTS, "0.5")
+            self.materials.remember(BACKUP_DEFAULTS, "yes")
         return True
 
     def read(self, machine: str, path: str) -> str | None:

@@ -10,16 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from pgstead.certificates import read, signed_by
+from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.postgres.provider import targets
 from pgstead.clusters.resources import passwords
 from pgstead.engine.plan import MACHINE
 from pgstead.engine.secrets.extraction import blocks, read_back
-from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.secrets.materials import BACKUP_DEFAULTS, StoredMaterials
 from pgstead.engine.secrets.rows import Row, Rows
 from pgstead.engine.secrets.trust import Trust
 from pgstead.engine.secrets.vault import Vault
 from pgstead.errors import PlatformError, SpecError
 from pgstead.machine import Machine
+from pgstead.modules.backups.pgbackrest import PROGRAM_SETTINGS, shows_new_defaults
 from pgstead.operations.session import Session
 from pgstead.reach.base import Reach
 from pgstead.spec.expansion import METRICS_PASSWORD
@@ -70,6 +72,9 @@ def recover(session: Session) -> Session:
     if failures and any(found):
         raise failures[0]
     rows = dict(_rows(session.materials, found))
+    servers = (machine.name for machine in machines if has_backups(machine))
+    if any(shows_new_defaults(session.read(name, PROGRAM_SETTINGS)) for name in servers):
+        rows[f"remembered/{BACKUP_DEFAULTS}"] = {"value": "yes"}
     Rows(Vault(session.state, session.keys)).write(rows)
     return Session(session.file, session.stack, session.state, keys=session.keys)
 
