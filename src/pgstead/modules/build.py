@@ -54,6 +54,7 @@ from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.postgres_server.variables import PostgresServer
+from pgstead.modules.reboot import reboot_software
 from pgstead.modules.references import Resolver
 from pgstead.modules.registry import KINDS, MODELS
 from pgstead.modules.server_settings import ServerSettings, server_settings
@@ -147,6 +148,10 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
     built = _with_agents(without_heartbeat(stack, context.closed), built, context, former)
     machines = [one.machine for one in built]
     built = [one.with_software(on_call_software(stack, one, machines, context)) for one in built]
+    built = [
+        one.with_software(reboot_software(stack.name, one.machine, machines, context))
+        for one in built
+    ]
     check_nics(stack, built)
     check_agreement(stack, built)
     check_single_bootstrap(built)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from pgstead.agent.etcd.stop import survives_a_kill
 from pgstead.machine import Machine
 from pgstead.membership import PatroniMember
 from pgstead.modules.base import Context, Facts
@@ -14,7 +15,6 @@ from pgstead.modules.build import build
 from pgstead.modules.parts.etcd_versions import (
     asks_for_login,
     loses_promotions,
-    survives_a_kill,
     tells_root_alone,
 )
 from pgstead.modules.parts.software import numbers

@@ -47,6 +47,9 @@ AWAITED_KEY = f"{AGENT_KEYS}awaited"
 WAL_REPORT_KEYS = f"{AGENT_KEYS}wal-reports/"
 """For each member that a guard waits for, on its agent's lease: its `WalReport`, with the term."""
 
+SHUTDOWN_KEYS = f"{AGENT_KEYS}shutdowns/"
+"""For each member whose system shuts down, on Patroni's lease: its successor in a handover."""
+
 REPAIR_KEY = f"{AGENT_KEYS}repair"
 """On a lease of its own, with the name of the one member that is being repaired."""
 

@@ -338,7 +338,7 @@ def _has_stop_hook(configuration: Path, data: str) -> bool:
     return is_read and b"\n  before_stop: " in configuration.read_bytes()
 
 
-def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
+def carry_out(file: str, request: Mapping[str, Any]) -> dict[str, object]:
     """A `trial` changes nothing: it says which poolers this machine can pause, if it can act.
 
     With `guard_seconds`, this is the successor's machine.
@@ -353,6 +353,7 @@ def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
             guard_ahead(member, roster_from(settings["roster"]), program, request["guard_seconds"])
         return {}
     balancers = Balancers(member, request["balancers"], settings.get("pooler_password", ""))
+    lock = os.open(member.sockets, os.O_RDONLY)
     try:
         handover = Handover(member, roster_from(settings["roster"]), balancers, request)
         if request.get("trial"):
@@ -360,12 +361,14 @@ def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
                 why = f"Patroni of {member.name} has not read its new files; see `pgstead plan`"
                 return {"refused": why}
             return dict(balancers.reached)
-        fcntl.flock(os.open(member.sockets, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return handover.run()
     except BlockingIOError:
         return {"refused": "an earlier handover has not ended yet"}
     except (Refused, OSError) as error:
         return {"refused": str(error)}
+    finally:
+        os.close(lock)
 
 
 def _main(file: str, request: str) -> int:
@@ -373,7 +376,7 @@ def _main(file: str, request: str) -> int:
     if worker := os.fork():
         return int(os.waitpid(worker, 0)[1] != 0)
     os.setsid()
-    answer = _answer(file, json.loads(request))
+    answer = carry_out(file, json.loads(request))
     with suppress(OSError):
         print(json.dumps(answer), flush=True)
     return 0

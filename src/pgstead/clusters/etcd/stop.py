@@ -4,8 +4,7 @@ An etcd that shuts down answers the renewal of a lease with an error, and the le
 PostgreSQL (patroni#3118). Patroni only tries again if there is no answer at all. So the member is
 killed, which loses nothing: etcd writes to disk what it confirms.
 
-It is not the service's stop signal: a reboot would then skip the handover, and a changed unit
-replaces machines that pgstead cannot log in to.
+The member's unit does the same in a reboot (`agent/etcd/stop.py`), on machines that have it.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
+from pgstead.agent.etcd.stop import survives_a_kill
 from pgstead.clusters.drain import drained
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups
@@ -23,7 +23,6 @@ from pgstead.clusters.work import stop_cleanly
 from pgstead.engine.resource import EVERY_SERVICE, WHOLE_CLUSTER, Step
 from pgstead.errors import ClientError, PlatformError
 from pgstead.membership import EtcdMember, PatroniMember
-from pgstead.modules.parts.etcd_versions import survives_a_kill
 from pgstead.modules.parts.software import numbers
 from pgstead.platforms.base import Platform
 

@@ -51,16 +51,24 @@ def lease_task(site: Site) -> Task | None:
         return None
     if context.facts.shares_kernel and not is_logical(variables.postgres):
         return None
-    names = {variables.name, variables.member}
     balancers = [
         host_port(balancer.address, balancer.statistics_port)
-        for balancer in (machine.membership for machine in site.machines)
-        if isinstance(balancer, LoadBalancer)
-        and balancer.statistics_port
-        and (not balancer.members or names.intersection(balancer.members))
+        for balancer in balancers_of(site)
+        if balancer.statistics_port
     ]
     settings = {"balancers": balancers}
     return Task("lease", "load_balancer/lease_task.py", settings) if balancers else None
+
+
+def balancers_of(site: Site) -> list[LoadBalancer]:
+    """Those that name this member, or that know their servers by DNS only."""
+    names = {site.machine.name, site.machine.membership.name}
+    return [
+        balancer
+        for balancer in (machine.membership for machine in site.machines)
+        if isinstance(balancer, LoadBalancer)
+        and (not balancer.members or names.intersection(balancer.members))
+    ]
 
 
 def readiness_task(site: Site) -> Task | None:

@@ -25,6 +25,7 @@ from pgstead.modules.agent import upkeep
 from pgstead.modules.agent.alerts import CHECKS_TASK, alerts_task, checks_task, services_task
 from pgstead.modules.agent.failover import (
     COLLATIONS_TASK,
+    balancers_of,
     collations_task,
     failover_task,
     lease_task,
@@ -169,6 +170,10 @@ def hook_settings(site: Site) -> Software:
         for role in member.access.roles:
             if role.name == POOLER:
                 settings["pooler_password"] = role.password
+        if not site.context.facts.shares_kernel:  # for a handover in a reboot
+            keys = ("name", "address", "statistics_port", "pooler_port")
+            places = ({key: getattr(one, key) for key in keys} for one in balancers_of(site))
+            settings["balancers"] = list(places)
     text = json.dumps(settings, indent=1) + "\n"
     return Software(files=(secret_file(patroni.HOOK_SETTINGS, text, "postgres"),))
 

@@ -187,11 +187,6 @@ def loses_promotions(version: Version) -> bool:
     return first <= version <= last
 
 
-def survives_a_kill(version: Version) -> bool:
-    """Whether its data stays like the other members' when it is killed (issue 13766)."""
-    return not (3, 5, 0) <= version <= (3, 5, 2)
-
-
 def asks_for_login(version: Version) -> bool:
     """Whether it lists its members only after a login, if there are users."""
     minor = version[:2]
