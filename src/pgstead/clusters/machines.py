@@ -195,6 +195,7 @@ class MachineProvider:
             step.run()
 
         def run() -> None:
+            work.wait_recovered(name, self.groups.folders[name])
             work.stop_cleanly(self.groups, name, stop)
             if step.stops != EVERY_SERVICE:
                 pauses.close()

@@ -15,7 +15,7 @@ from pgstead.clusters.logins import other_site_logins, superuser_login
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.membership import PatroniMember, StandaloneServer
 from pgstead.parallel import first_answer, together
-from pgstead.reach.work import DELETING, Counters, call_patiently, read_work
+from pgstead.reach.work import DELETING, Counters, call_patiently, read_crash_recovery, read_work
 from pgstead.waiting import wait
 
 QUIET_SECONDS = 10.0
@@ -156,6 +156,25 @@ def write_checkpoint(
     with suppress(ClientError, NotReady):
         what = f"a checkpoint on {machine}"
         call_patiently(checkpoint, progress, what=what, patience=CHECKPOINT_PATIENCE)
+
+
+def crash_recovery(folder: DataFolder | None) -> str:
+    """How far that server is in its crash recovery, in words; empty if none is seen."""
+    with suppress(PgsteadError):
+        return read_crash_recovery(folder.reach(), folder.path) if folder else ""
+    return ""
+
+
+def wait_recovered(machine: str, folder: DataFolder) -> None:
+    """Let a crash recovery end, for as long as it gets on: after a restart it begins again."""
+    with suppress(NotReady):
+        wait(
+            lambda: not crash_recovery(folder),
+            deadline=SHUTDOWN_PATIENCE,
+            what=f"the crash recovery of {machine}",
+            interval=(1.0, 2.0),
+            progress=ServerWork({machine: folder}),
+        )
 
 
 def stop_cleanly(

@@ -45,6 +45,12 @@ def read_work(reach: Reach, folder: str, *, of_others: bool = False) -> Work:
         raise PlatformError(f"the work on {folder} cannot be read: {done.stderr.strip()}") from None
 
 
+def read_crash_recovery(reach: Reach, folder: str) -> str:
+    """See `agent.postgres.work.crash_recovery`. Raises `PlatformError`."""
+    argv = agent.command("postgres/work.py", f"{folder}/.", "recovery")
+    return reach.run(argv, timeout=ANSWER_SECONDS).stdout.strip()
+
+
 class Counters:
     """Turns readings into the amounts since the first reading of the same `key`."""
 

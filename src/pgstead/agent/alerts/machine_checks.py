@@ -108,7 +108,7 @@ def with_checked(findings: Mapping[str, Any] | None, machine: str) -> dict[str, 
 
 def with_cause(machine: str, wrong: str, cause: Mapping[str, Any]) -> list[Finding]:
     """A machine's problem, if it has one. No probe of a load balancer shows keepalived."""
-    words = "; ".join(filter(None, (wrong, cause.get("words"))))
+    words = "; ".join(filter(None, (cause.get("state", wrong), cause.get("words"))))
     is_down = wrong or "keepalived" in cause.get("down", ())
     return [Finding(words, DOWN, key="").on(machine)] if is_down else []
 

@@ -15,6 +15,7 @@ from pgstead.agent.alerts.problems import ANY_FILE
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH, crash_recovery
 from pgstead.agent.services.reasons import postgres_reason
 from pgstead.agent.services.states import (
     FAILED,
@@ -63,7 +64,12 @@ def _all_run(units: Iterable[str]) -> bool:
 def causes_of(
     member: LocalMember, machine: str, units: Mapping[str, str], own: str
 ) -> dict[str, Any]:
-    """The names of a machine's services that are `down`, and `words` for why and what to do."""
+    """The names of a machine's services that are `down`, and `words` for why and what to do.
+
+    A `state` replaces the one that its Patroni tells.
+    """
+    if machine == own and (recovery := crash_recovery(member.data)):
+        return {"down": [], "state": f"{CRASH_RECOVERY} ({recovery})", "words": LET_IT_FINISH}
     down: list[ServiceState] = []
     with suppress(OSError):  # without D-Bus, systemd answers only root
         down = [one for one in unit_states(units) if one.state != RUNNING]

@@ -45,7 +45,7 @@ from pgstead.agent.daemon.keys import PRESENCE_KEYS
 from pgstead.agent.daemon.member import Tls, member_from
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.cluster import stored_json
-from pgstead.agent.failover.observation import takeover_problems
+from pgstead.agent.failover.observation import EtcdView, takeover_problems
 from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
 from pgstead.agent.on_call.isolation import ask_isolated
@@ -56,6 +56,7 @@ from pgstead.agent.postgres.collations import COLLATIONS_TAG, DIFFERENT
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 from pgstead.agent.postgres.standby_settings import ALIAS
+from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH, crash_recovery
 from pgstead.agent.services.states import RUNNING, ServiceState, unit_states
 
 SQL_SECONDS = 8
@@ -96,10 +97,31 @@ def _members(card: Card) -> Section:
             raise Failure(f"HTTP status {status}")
         return said
 
-    return members_section(card, ask_all(ask, card.members, 2 * ASK_SECONDS))
+    answers = ask_all(ask, card.members, 2 * ASK_SECONDS)
+    is_down = any(isinstance(said, dict) and said.get("state") != "running" for said in answers)
+    return members_section(card, answers, _recoveries(card) if is_down else None)
 
 
-def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]) -> Section:
+def _recoveries(card: Card) -> dict[str, str]:
+    """How far each member is in a crash recovery; of the others, their agents say it in etcd."""
+    (view,) = ask_all(read_view, [member_from(_agent_member(card))], ASK_SECONDS / 2)
+    keys = view.keys if isinstance(view, EtcdView) else {}
+    recoveries = {}
+    for peer in card.members:
+        tasks = (stored_json(keys, PRESENCE_KEYS + peer.name) or {}).get("tasks", {})
+        recoveries[peer.name] = tasks.get("repair", {}).get("recovery", "")
+    return {**recoveries, card.own.name: crash_recovery(card.folders[0])}
+
+
+def _recovering(name: str, recovery: str) -> Finding:
+    return Finding(f"PostgreSQL of {name} is in {CRASH_RECOVERY} ({recovery})", DOWN, LET_IT_FINISH)
+
+
+def members_section(
+    card: Card,
+    answers: Sequence[Mapping[str, Any] | Exception],
+    recoveries: Mapping[str, str] | None = None,
+) -> Section:
     """From what each member's Patroni says of itself."""
     pairs = list(zip(card.members, answers))
     told = {peer.name: one for peer, one in pairs if not isinstance(one, Exception)}
@@ -142,9 +164,12 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
         lag = f"lag {format_size(max(0, end - replayed))}" if end and replayed else ""
         running = said.get("state") == "running"
         role = role if running else "-"
+        recovery = "" if running else (recoveries or {}).get(peer.name, "")
+        state = CRASH_RECOVERY if recovery else state
         found.rows.append((peer.name, card.where(peer), role, state, timeline, lag))
         if not running:
-            found.add(DOWN, f"PostgreSQL of {peer.name} does not run: {state}")
+            down = Finding(f"PostgreSQL of {peer.name} does not run: {state}", DOWN)
+            found.problems.append(_recovering(peer.name, recovery) if recovery else down)
         elif not leads and leader and peer.name not in streams:
             found.add(DOWN, f"{peer.name} does not stream from the leader")
     tags = {name: (one.get("tags") or {}).get(COLLATIONS_TAG) for name, one in told.items()}
@@ -189,6 +214,8 @@ def _standalone(card: Card) -> Section:
     try:
         version = _sql(card, "postgres", "SHOW server_version")
     except OSError as error:
+        if recovery := crash_recovery(card.folders[0]):
+            return Section([(*own, CRASH_RECOVERY)], [_recovering(card.own.name, recovery)])
         problem = Finding(f"PostgreSQL of {card.own.name} does not answer: {error}", DOWN)
         return Section([(*own, "no answer")], [problem])
     return Section([(*own, "running", f"version {version.split()[0]}")])

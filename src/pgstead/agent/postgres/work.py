@@ -9,6 +9,7 @@ import json
 import os
 import pwd
 import re
+import struct
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -16,7 +17,8 @@ from typing import NamedTuple
 
 from pgstead.agent.common.files import read_text
 from pgstead.agent.common.mounts import nearest_existing
-from pgstead.agent.common.pgdata import read_postmaster
+from pgstead.agent.common.pgdata import IN_PRODUCTION, read_control, read_postmaster
+from pgstead.agent.common.progress import progress_text
 from pgstead.agent.common.wal import WAL_FILE_NAME, segment_begin
 
 COPYING_DATA, REWINDING, STARTING, RUNNING, STOPPING = (
@@ -26,6 +28,18 @@ COPYING_DATA, REWINDING, STARTING, RUNNING, STOPPING = (
     "running",
     "shutting down",
 )
+
+CRASH_RECOVERY = "crash recovery"
+LET_IT_FINISH = "it starts by itself afterwards, and a restart would begin the recovery again"
+
+_SHUTTING_DOWN, _IN_CRASH_RECOVERY = 3, 4
+"""Of `DBState` in pg_control.h."""
+
+_REDO_OFFSET = 40
+"""Of `checkPointCopy.redo` in ControlFileData."""
+
+_ONLY_LOGS = 1 << 16
+"""A server that has written fewer bytes has not begun a checkpoint."""
 
 
 class Work(NamedTuple):
@@ -207,6 +221,32 @@ def measure(folder: str, *, of_others: bool = False) -> Work:
     )
 
 
+def crash_recovery(folder: str) -> str:
+    """How far the folder's server is in its crash recovery, in words; empty if it is in none.
+
+    Patroni calls a server `stopped` while it recovers in single-user mode. initdb uses that mode
+    too, with `-O`.
+    """
+    try:
+        servers = [process for process in _processes() if _is_server(process, folder)]
+        if not servers or any("-O" in server.argv for server in servers):
+            return ""
+        state, work = read_control(folder)[0], _server_work(folder, servers)
+        with open(f"{folder}/global/pg_control", "rb") as file:
+            (redo,) = struct.unpack_from("Q", file.read(), _REDO_OFFSET)
+    except (OSError, struct.error):
+        return ""
+    is_unclean = work.stage == STARTING and state in (IN_PRODUCTION, _SHUTTING_DOWN)
+    if state != _IN_CRASH_RECOVERY and not is_unclean:
+        return ""
+    if work.replayed:
+        done, total = (max(position - redo, 0) for position in (work.replayed, work.wal_end))
+        return f"replaying WAL, {progress_text(done, total)}"
+    if work.written > _ONLY_LOGS:
+        return "writing its checkpoint"
+    return "syncing its files"
+
+
 def _print_work(marked: str, whose: str) -> None:
     """The folder comes with `/.` at its end, so that this command is not one that names it."""
     folder = marked.removesuffix("/.")
@@ -216,7 +256,10 @@ def _print_work(marked: str, whose: str) -> None:
         os.setgroups([])
         os.setgid(groups[0] if groups else owner.st_gid)  # /proc compares the group, too
         os.setuid(owner.st_uid)
-    print(json.dumps(measure(folder, of_others=whose == "others")))
+    if whose == "recovery":
+        print(crash_recovery(folder))
+    else:
+        print(json.dumps(measure(folder, of_others=whose == "others")))
 
 
 if __name__ == "__main__":

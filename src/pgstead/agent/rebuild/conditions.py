@@ -136,7 +136,7 @@ class RebuildCandidate:
 
     `damage` says in PostgreSQL's words why it cannot serve; it is empty where the data is not
     known to be the cause. `ahead`: it holds transactions that the leader lacks; None where that
-    cannot be known.
+    cannot be known. `recovery` says how far it is in its crash recovery.
     """
 
     name: str
@@ -145,6 +145,7 @@ class RebuildCandidate:
     copying: bool = False
     damage: str = ""
     ahead: bool | None = None
+    recovery: str = ""
 
 
 def decide_rebuild(
@@ -162,6 +163,9 @@ def decide_rebuild(
     """
     if standby.copying and leader:
         return RebuildVerdict(Rebuild.NOTHING, "it is being copied from the leader already")
+    if standby.recovery:
+        reason = f"it is in crash recovery ({standby.recovery}), and starts by itself afterwards"
+        return RebuildVerdict(Rebuild.REFUSE if named else Rebuild.NOTHING, reason)
     if hindrance := _rebuild_hindrance(standby, leader=leader, paused=paused):
         return RebuildVerdict(Rebuild.REFUSE, hindrance)
     return _rebuild_named(standby, others) if named else _rebuild_unnamed(standby)

@@ -38,6 +38,7 @@ from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.postgres.log_lines import fatal_line
+from pgstead.agent.postgres.work import crash_recovery
 from pgstead.agent.rebuild.conditions import (
     COPYING,
     FRESH_DAMAGE,
@@ -120,6 +121,8 @@ class _Repairs:
         """Repair a server that has been down for long enough. A stopped one is left alone."""
         self.agent.report("repair", unfinished=self._unfinished() or None)
         state, now = self._state(), time.monotonic()
+        recovery = "" if state == "serves" else crash_recovery(self.member.data)
+        self.agent.report("repair", recovery=recovery or None)
         if state == "serves":
             self._recovered()
             with suppress(OSError, ValueError, KeyError):
@@ -133,7 +136,7 @@ class _Repairs:
             if self.owes_switch:
                 self._switch_wal()
             due = now - self.since >= repair_delay(self.settings["patience"], self.rooms, now)
-            if due and self._repair():
+            if due and not recovery and self._repair():
                 self.since = time.monotonic()
         except OSError as error:
             self.since = time.monotonic()

@@ -44,7 +44,7 @@ from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
 from pgstead.reach.base import Finished, Reach, as_user, real_path
-from pgstead.reach.work import DELETING, run_patiently
+from pgstead.reach.work import DELETING, read_crash_recovery, run_patiently
 from pgstead.waiting import AGAIN, latest, wait
 
 SILENCE = 600.0
@@ -135,6 +135,8 @@ def _looked_into(
     damage, ahead = "", None
     with suppress(PgsteadError):
         data = Data.of(reach)
+        if recovery := read_crash_recovery(reach, data.folder):
+            return RebuildCandidate(standby.name, recovery=recovery)
         damage = _proven_damage(platform, machine, data)
         status = status_of(scope.members[machine])
         if status and status.state in PASSING_STATES:  # it began to copy, or to start, meanwhile

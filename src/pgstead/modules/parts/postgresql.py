@@ -43,6 +43,9 @@ class Data:
     folder: str
 
 
+_SYNCFS_SINCE = 14
+
+
 @dataclass(frozen=True, slots=True)
 class Major:
     """The version to run, if it is known; `refused` says why it is not the wanted one.
@@ -70,6 +73,18 @@ class Major:
     def package(self) -> Package:
         """Debian's package of it; without a version, the distribution's own."""
         return Package("postgresql" if self.runs is None else f"postgresql-{self.runs}")
+
+
+def recovery_parameters(context: Context, major: str | None) -> dict[str, str]:
+    """After a crash, PostgreSQL 14 and newer can sync each file system instead of each file.
+
+    On `local`, that is the whole computer's, and macOS lacks the call. A machine that pgstead
+    cannot reach would be replaced for it.
+    """
+    is_old = major is not None and major.isdecimal() and int(major) < _SYNCFS_SINCE
+    if is_old or context.facts.shares_kernel or context.unreachable:
+        return {}
+    return {"recovery_init_sync_method": "syncfs"}
 
 
 def installed_major(context: Context, wanted: str | int | None, data: Data) -> Major:

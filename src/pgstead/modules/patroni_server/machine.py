@@ -57,7 +57,13 @@ from pgstead.modules.parts.locales import (
 )
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.out_of_memory import with_queries_first
-from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
+from pgstead.modules.parts.postgresql import (
+    Data,
+    Major,
+    installed_major,
+    postgresql_packages,
+    recovery_parameters,
+)
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import call, folders, python, script
@@ -108,6 +114,7 @@ FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
 
 REWIND, POSTGRES = f"{SCRIPTS}/rewind.sh", f"{SCRIPTS}/postgres"
+_SYNC_FILE_SYSTEMS = "sync --file-system . pg_wal/ $(find pg_tblspc -mindepth 1 -maxdepth 1)"
 _RESTARTED = f"{SCRIPTS}/patroni-site/only-members-acknowledge-commits"
 STATE = "/var/lib/patroni"
 PORT = 5432
@@ -152,7 +159,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         Software(
             users=(User("postgres"),),
             directories=_directories(context),
-            files=(*_files(variables, context, address, tls, locale), *tls.files),
+            files=(*_files(variables, context, address, tls, locale, major=major), *tls.files),
             services=(service,),
         ),
         _watchdog(variables, context),
@@ -319,10 +326,13 @@ def _hooks(variables: PatroniServer, context: Context) -> Iterator[File]:
     yield from installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
     rewind = shlex.quote(f"{directory_of('postgresql')}/pg_rewind")
     # Patroni often runs `pg_rewind --help`, which must stay quick.
-    text = (
-        f'#!/bin/sh\nset -eu\n[ $# != 1 ] || exec {rewind} "$1"\n'
-        f'exec {_hook(context, BEFORE_DISCARD, "rewind")} {rewind} "$@"\n'
-    )
+    text = f'#!/bin/sh\nset -eu\n[ $# != 1 ] || exec {rewind} "$1"\n'
+    command = f'{_hook(context, BEFORE_DISCARD, "rewind")} {rewind} "$@"'
+    if recovery_parameters(context, None):  # pg_rewind would sync each file, too
+        data = shlex.quote(path(DATA))
+        text += f"{command} --no-sync\ncd {data}\nexec {_SYNC_FILE_SYSTEMS}\n"
+    else:
+        text += f"exec {command}\n"
     yield File(REWIND, text, mode=0o755, on_change=OnChange.RELOAD)
     postgres = f"{directory_of('postgresql')}/postgres"
     yield script("patroni/postgres.sh.j2", postgres=postgres, placeholder=PLACEHOLDER)
@@ -429,7 +439,13 @@ def _directories(context: Context) -> tuple[Directory, ...]:
 
 
 def _files(
-    variables: PatroniServer, context: Context, address: str, tls: Credentials, locale: Locale
+    variables: PatroniServer,
+    context: Context,
+    address: str,
+    tls: Credentials,
+    locale: Locale,
+    *,
+    major: Major,
 ) -> tuple[File, ...]:
     identity = {
         "name": variables.member,
@@ -440,7 +456,10 @@ def _files(
     if context.other_site and context.starts_following:
         settings[STANDBY_CLUSTER] = context.other_site.standby_cluster
     bootstrap = {"dcs": settings, "initdb": _initdb(variables, locale)}
+    recovery, given = recovery_parameters(context, major.runs), variables.postgres.given_parameters
     local = _local_values(variables, context, address, tls)
+    # Patroni prefers this file's parameters to the cluster's.
+    local["recovery"] = {name: given.get(name, value) for name, value in recovery.items()}
     own = context.own_parameters.get(variables.name)
     # Files of their own, so that no running machine is replaced for them.
     added = OnChange.CREATE_ONLY if context.unreachable else OnChange.RELOAD

@@ -25,7 +25,7 @@ from pgstead.modules.parts.containers import (
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.locales import Locale
 from pgstead.modules.parts.out_of_memory import QUERIES_FIRST, with_queries_first
-from pgstead.modules.parts.postgresql import Major, postgresql_packages
+from pgstead.modules.parts.postgresql import Major, postgresql_packages, recovery_parameters
 from pgstead.modules.parts.software import combine
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.passwords import unambiguous
@@ -94,7 +94,7 @@ def from_packages(
     return combine(
         postgresql_packages(context, source, *packages, install=install),
         Software(
-            files=_files(variables, context, address, password),
+            files=_files(variables, context, major, address, password),
             setup=_setup(variables, locale),
             services=(with_queries_first(server) if variables.is_tuned else server,),
         ),
@@ -114,9 +114,12 @@ def archiving(context: Context) -> dict[str, str]:
 
 
 def _files(
-    variables: PostgresServer, context: Context, address: str, password: str
+    variables: PostgresServer, context: Context, major: Major, address: str, password: str
 ) -> tuple[File, ...]:
-    parameters = (archiving(context) | variables.parameters).items()
+    # An image of an unknown version may be too old, and would not start.
+    is_known = major.runs or variables.install_dependencies
+    recovery = recovery_parameters(context, major.runs) if is_known else {}
+    parameters = (recovery | archiving(context) | variables.parameters).items()
     restart = [(name, value) for name, value in parameters if may_need_restart(name)]
     reload = [(name, value) for name, value in parameters if not may_need_restart(name)]
     places = {

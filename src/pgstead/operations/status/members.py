@@ -8,15 +8,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from pgstead import deadline
+from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH
 from pgstead.agent.services.states import FAILED
 from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import balancer, condition, services
+from pgstead.clusters import balancer, condition, services, work
 from pgstead.clusters.condition import Condition
-from pgstead.clusters.groups import api, status_of
+from pgstead.clusters.groups import api, group, status_of
 from pgstead.clusters.servers import StackView
 from pgstead.connection import host_port
 from pgstead.deadline import Question
@@ -226,6 +227,17 @@ def with_missing_disk(seen: MemberStatus, machine: Machine, view: StackView) -> 
         return seen
     reason = Question(partial(missing_disk, view.platform, machine)).answer_or("")
     return replace(seen, state=NO_DISK, lag=None, reason=reason) if reason else seen
+
+
+def crash_recovery_of(seen: MemberStatus, machine: Machine, view: StackView) -> str:
+    """How far the machine's PostgreSQL is in its crash recovery; empty if none is seen."""
+    if seen.state == STOPPED and seen.is_silent:  # it is off
+        return ""
+    return work.crash_recovery(group([machine], platform=view.platform).folders.get(machine.name))
+
+
+def with_crash_recovery(seen: MemberStatus, recovery: str) -> MemberStatus:
+    return replace(seen, state=CRASH_RECOVERY, lag=None, reason=f"{recovery}; {LET_IT_FINISH}")
 
 
 def with_cause(seen: MemberStatus, down: services.Down, waited: float) -> MemberStatus:

@@ -13,6 +13,7 @@ from typing import Any
 
 from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.certificates.presented import expiry_problems
+from pgstead.agent.postgres.work import CRASH_RECOVERY
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters import certificates, condition, services
 from pgstead.clusters.etcd.view import roles
@@ -27,9 +28,11 @@ from pgstead.operations.status.members import (
     HOST_IS_LATE,
     NO_DISK,
     Clusters,
+    crash_recovery_of,
     member_status,
     silent_member,
     with_cause,
+    with_crash_recovery,
     with_missing_disk,
     with_power,
 )
@@ -126,8 +129,13 @@ def survey(
             return seen
         down = before.services_down if before else ()
         if causes:
+            recovery = Question(partial(crash_recovery_of, seen, machine, view), share=_CAUSE_SHARE)
             asking = partial(services.down_on, view.platform, machine)
             down = Question(asking, share=_CAUSE_SHARE).answer_or(())
+            if (progress := recovery.answer_or("")) and not down:
+                return with_crash_recovery(seen, progress)
+        elif before and before.state == CRASH_RECOVERY:
+            return replace(seen, state=before.state, reason=before.reason)
         return with_cause(seen, down, waited)
 
     asked = [(machine, Question(partial(read_member, machine))) for machine in view.machines]

@@ -58,6 +58,7 @@ postgresql:
     ssl_ca_file: "@{path:/etc/patroni/tls/ca.crt}"
     ssl_cert_file: "@{path:/etc/patroni/tls/server.crt}"
     ssl_key_file: "@{path:/etc/patroni/tls/server.key}"
+    recovery_init_sync_method: "syncfs"
   pg_hba:
     - "local all postgres peer"
     - "local all all scram-sha-256"

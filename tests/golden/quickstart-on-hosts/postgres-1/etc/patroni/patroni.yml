@@ -65,6 +65,7 @@ postgresql:
     ssl_ca_file: "@{path:/etc/patroni/tls/roles-ca.crt}"
     ssl_cert_file: "@{path:/etc/patroni/tls/server.crt}"
     ssl_key_file: "@{path:/etc/patroni/tls/server.key}"
+    recovery_init_sync_method: "syncfs"
     archive_command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' push %p"
   recovery_conf:
     restore_command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' get %f %p"
