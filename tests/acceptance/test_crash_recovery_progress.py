@@ -43,7 +43,9 @@ def test_a_recovery_in_single_user_mode_is_seen_until_it_has_ended(
                 wait(lambda: "replaying" in recovery(), deadline=60, what="the replay")
                 said = recovery()
             finally:
-                origins.write_bytes(content)
+                with origins.open("wb") as pipe:
+                    origins.unlink()  # the checkpoint could not sync it
+                    pipe.write(content)
             single.result()
         assert said.startswith("replaying WAL, 0 B of ")
         assert recovery() == ""

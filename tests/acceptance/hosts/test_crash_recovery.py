@@ -16,7 +16,11 @@ READ_FIRST = "/var/lib/pgstead/*/postgres-*/var/lib/postgresql/data/pg_logical"
 """Recovery reads `replorigin_checkpoint` there before it replays. As a pipe, that holds it up."""
 
 HOLD = "mv replorigin_checkpoint saved && mkfifo -m 666 replorigin_checkpoint && sync"
-RELEASE = "cat saved > replorigin_checkpoint && rm saved"
+RELEASE = "(mv saved replorigin_checkpoint && cat replorigin_checkpoint) > replorigin_checkpoint"
+
+DIVERGE = """kill -STOP $(pgstead-host psql -Atc 'SELECT pid FROM pg_stat_replication') &&
+pgstead-host psql -c 'SET synchronous_commit = local' -c 'CREATE TABLE unconfirmed ()'"""
+"""WAL that no standby gets, so that a rewind follows."""
 
 
 def test_crash_recovery_is_shown_and_left_alone(lab: Lab, stack: Stack) -> None:
@@ -29,6 +33,7 @@ def test_crash_recovery_is_shown_and_left_alone(lab: Lab, stack: Stack) -> None:
 
     with writing(stack.dsn()) as ledger:
         host.run("sh", "-c", f"cd {READ_FIRST} && {HOLD}")
+        host.run("sh", "-c", DIVERGE)
         host.power_off()
         ledger.goes_on(180, rows=10)
         host.power_on()

@@ -16,6 +16,7 @@ import yaml
 from pgstead import agent
 from pgstead.agent.common.pgdata import parse_controldata
 from pgstead.agent.common.wal import parse_lsn
+from pgstead.agent.common.wait import attempts
 from pgstead.agent.rebuild.conditions import (
     COPYING,
     FRESH_DAMAGE,
@@ -52,6 +53,8 @@ SILENCE = 600.0
 
 _LEADER_SECONDS = 30.0
 """For a busy leader to say that it still leads."""
+
+_RECOVERY_SECONDS = 15.0
 
 _REPOSITORY_SECONDS = 30
 """For a repository to say whether it has a segment. Without an answer, nothing is copied."""
@@ -135,7 +138,7 @@ def _looked_into(
     damage, ahead = "", None
     with suppress(PgsteadError):
         data = Data.of(reach)
-        if recovery := read_crash_recovery(reach, data.folder):
+        if recovery := data.lasting_recovery():
             return RebuildCandidate(standby.name, recovery=recovery)
         damage = _proven_damage(platform, machine, data)
         status = status_of(scope.members[machine])
@@ -191,6 +194,13 @@ class Data:
         seen = condition.read(self.reach, self.folder, condition.LOGGING[:1])
         fresh = [line.text for line in seen.log if time.time() - line.at.timestamp() < FRESH_DAMAGE]
         return damage_in(fresh)
+
+    def lasting_recovery(self) -> str:
+        """How far its crash recovery is; empty if it is in none, or that ends in a moment."""
+        for _ in attempts(_RECOVERY_SECONDS, 1.0):
+            if not (recovery := read_crash_recovery(self.reach, self.folder)):
+                break
+        return recovery
 
     def ahead(self, leader: LeaderWal) -> bool | None:
         """Whether its WAL holds transactions that the leader lacks; None if it cannot be read."""
