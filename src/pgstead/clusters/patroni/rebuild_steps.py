@@ -15,8 +15,8 @@ import yaml
 
 from pgstead import agent
 from pgstead.agent.common.pgdata import parse_controldata
-from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.common.wait import attempts
+from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.rebuild.conditions import (
     COPYING,
     FRESH_DAMAGE,

@@ -62,7 +62,9 @@ def lease_task(site: Site) -> Task | None:
 
 def balancers_of(site: Site) -> list[LoadBalancer]:
     """Those that name this member, or that know their servers by DNS only."""
-    names = {site.machine.name, site.machine.membership.name}
+    own = site.machine.membership
+    assert isinstance(own, PatroniMember)  # noqa: S101 - by its variables
+    names = {site.machine.name, own.name}
     return [
         balancer
         for balancer in (machine.membership for machine in site.machines)
