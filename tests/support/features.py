@@ -57,7 +57,7 @@ FEATURES = {
     ),
     "handover": Feature(
         "planned work: switchovers, restarts and drains that clients hardly notice",
-        "handover|switchover|planned|drain",
+        "handover|switchover|planned|drain|reboot",
     ),
     "hosts": Feature(
         "the platform of hosts with SSH", "hosts|ssh", "unit/reach/|acceptance/production/"
@@ -78,7 +78,7 @@ FEATURES = {
     "macos": Feature("pgstead on a computer without Linux's calls, paths and programs", "macos"),
     "members": Feature(
         "Patroni's members: added, removed, restarted and rebuilt",
-        "patroni|rebuil[dt]|rolling|never_lead|leaving_member",
+        "patroni|rebuil[dt]|crash_recovery|rolling|never_lead|leaving_member",
         "unit/(?:clusters|clients)/|test_(?:scale|clients|slow_standby|member_does_not_come_back)$",
     ),
     "metrics": Feature("metrics, Prometheus and Grafana", "metric|exporter|monitoring|prometheus"),
