@@ -260,6 +260,8 @@ def _steps(run: _Run) -> Iterator[Step]:
     for step in _steps_until_it_leads(run, is_new=is_new):
         is_serving = not (run.stopped or is_new)
         yield step if is_serving else replace(step, holds=WHOLE_CLUSTER, is_long=False)
+    # So far it may have only the leader key, and not be promoted yet.
+    run.session.closing.enter_context(run.session.holds.until_led(RESTORE))
     yield from _steps_once_it_leads(run, is_new=is_new)
 
 
