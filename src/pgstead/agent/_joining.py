@@ -86,7 +86,7 @@ def joined(
 class _File:
     """A file's statements, and which of them and of its names the program needs."""
 
-    def __init__(self, text: str, verbs: Collection[str] | None, never: str) -> None:
+    def __init__(self, text: str, verbs: Collection[str] | None, never: str = "") -> None:
         self.lines = _shortened(text, verbs, never).split("\n")
         self.statements = ast.parse("\n".join(self.lines)).body
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
