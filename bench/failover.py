@@ -281,7 +281,7 @@ def stalls(cluster: Cluster, count: int) -> list[Measure]:
     return found
 
 
-def idle_shares(cluster: Cluster, host: str, duration: int) -> dict[str, float]:
+def processor_shares(cluster: Cluster, host: str, duration: int) -> dict[str, float]:
     """Each service's percentage of a core on that host, with the programs that it starts."""
     used = f"grep -H ^usage_usec /sys/fs/cgroup/system.slice/{cluster.units}/cpu.stat"
     before, after = (
@@ -291,24 +291,30 @@ def idle_shares(cluster: Cluster, host: str, duration: int) -> dict[str, float]:
     return {name: (int(after[name]) - int(before[name])) / duration / 10_000 for name in before}
 
 
+def agent_megabytes(cluster: Cluster) -> float:
+    """The resident memory of the largest agent."""
+    agent = f"$(head -n 1 /sys/fs/cgroup/system.slice/{cluster.units}_agent.service/cgroup.procs)"
+    memory = f"awk '/^VmRSS/ {{ print $2 }}' /proc/{agent}/status"
+    return max(int(on(host, memory)) for host in cluster.hosts) * 1024 / 10**6
+
+
 def idle(cluster: Cluster, duration: int) -> list[Measure]:
     """The processor time of all hosts together, and of each service; the agents' memory."""
     cluster.rest()
     time.sleep(ARCHIVED)
     with ThreadPoolExecutor() as pool:
-        hosts = list(pool.map(lambda host: idle_shares(cluster, host, duration), cluster.hosts))
+        hosts = list(
+            pool.map(lambda host: processor_shares(cluster, host, duration), cluster.hosts)
+        )
     services: dict[str, float] = defaultdict(float)
     for name, share in (service for host in hosts for service in host.items()):
         services[name] += share
-    agent = f"$(head -n 1 /sys/fs/cgroup/system.slice/{cluster.units}_agent.service/cgroup.procs)"
-    memory = f"awk '/^VmRSS/ {{ print $2 }}' /proc/{agent}/status"
-    megabytes = max(int(on(host, memory)) for host in cluster.hosts) * 1024 / 10**6
     busiest = max(host["agent"] for host in hosts)
     return [
         Measure("idle hosts: share of a core", (sum(services.values()),), "%"),
         *(Measure(f"idle hosts: {name}", (services[name],), "%") for name in sorted(services)),
         Measure("idle agents: processor time of the busiest", (busiest,), "%", PERCENT),
-        Measure("idle agents: memory of the largest", (megabytes,), "MB", MEGABYTES),
+        Measure("idle agents: memory of the largest", (agent_megabytes(cluster),), "MB", MEGABYTES),
     ]
 
 

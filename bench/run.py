@@ -5,6 +5,7 @@ from __future__ import annotations
 import archive
 import backup
 import cluster
+import crowded
 import domains
 import drill
 import failover
@@ -42,6 +43,7 @@ if __name__ == "__main__":
         imports,
         drill,
         failover,
+        crowded,
     )
     measures = [one for part in parts for one in part.measure()]
     show(measures)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -126,3 +127,31 @@ def test_results_are_kept_as_json(
     monkeypatch.setattr(measures, "RESULTS", tmp_path / "build" / "bench.json")
     measures.keep([measures.Measure("a", (1.0,))])
     assert '"median": 1.0' in (tmp_path / "build" / "bench.json").read_text()
+
+
+@pytest.fixture(scope="module")
+def crowded(bench: Any) -> Any:
+    for name in ("quickstart", "failover", "crowded_clients"):
+        bench(name)  # found by the next one from then on
+    return bench("crowded")
+
+
+def test_a_crowd_s_waits_and_costs_have_their_own_limits(bench: Any, crowded: Any) -> None:
+    measure = bench("measures").Measure
+
+    def at_size(outage: float, cost: float) -> list[Any]:
+        return [
+            measure("failover: write outage", (outage,)),
+            measure("failover: errors of clients", (3,), ""),
+            measure("plan: processor time of the command", (cost,)),
+        ]
+
+    rows = [each.row() for each in crowded.growth(at_size(2, 1), at_size(5, 11), 10)]
+    assert [(row[1], *row[-2:]) for row in rows] == [("2.50", "2", "NO"), ("11.00", "12", "yes")]
+
+
+@pytest.mark.parametrize("text", ["20", "20,3000,x", "0,10,10", "20,10,200", "2,20,3"])
+def test_a_crowd_s_size_needs_tables_and_clients(crowded: Any, text: str) -> None:
+    assert crowded.size_of("20,3000,200") == (20, 3000, 200)
+    with pytest.raises(argparse.ArgumentTypeError, match="is not DATABASES,TABLES,CLIENTS"):
+        crowded.size_of(text)
