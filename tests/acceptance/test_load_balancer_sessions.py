@@ -1,11 +1,15 @@
-"""A server that goes down leaves no client hanging, with each release of HAProxy."""
+"""What happens to clients while their server is down, with each release of HAProxy."""
 
 from __future__ import annotations
 
 import re
 import socket
+import socketserver
 import subprocess
-from contextlib import ExitStack, suppress
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -18,6 +22,15 @@ pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)
 
 FILES = Path(__file__).parents[1] / "golden/quickstart/load-balancer-1/etc/haproxy"
 ADDRESS = "127.77.0.1"
+
+
+@contextmanager
+def sent(path: Path, line: str) -> Iterator[socket.socket]:
+    with socket.socket(socket.AF_UNIX) as client:
+        client.settimeout(30)
+        client.connect(str(path))
+        client.sendall(f"{line}\n".encode())
+        yield client
 
 
 def configure(folder: Path, server: int, checked: int) -> None:
@@ -48,11 +61,7 @@ def test_also_a_client_whose_server_has_not_accepted_yet(own_folder: Path, suite
     with ExitStack() as opened:
 
         def send(name: str, text: str) -> socket.socket:
-            client = opened.enter_context(socket.socket(socket.AF_UNIX))
-            client.settimeout(30)
-            client.connect(str(own_folder / name))
-            client.sendall(f"{text}\n".encode())
-            return client
+            return opened.enter_context(sent(own_folder / name, text))
 
         def sessions() -> int:
             with suppress(OSError), send("admin", "show sess").makefile() as answer:
@@ -74,3 +83,76 @@ def test_also_a_client_whose_server_has_not_accepted_yet(own_folder: Path, suite
         assert suite == "installed" or sessions() >= 1, "it has waited for the other session"
         assert connecting.recv(1) == b""
         wait(lambda: sessions() == 0, deadline=30, what="both sessions to be gone")
+
+
+# The pooler's script calls `writers_wait` once in each look for a leader.
+COUNTER = """
+local looks, is_held = 0, true
+function writers_wait() looks = looks + 1; return is_held end
+core.register_cli({ "looks" }, "", function(applet) applet:send(looks .. "\\n") end)
+core.register_cli({ "release" }, "", function() is_held = false end)
+"""
+
+POOLERS_WAY = """global
+  stats socket {folder}/admin level admin
+  lua-load {folder}/counter.lua
+  lua-load {folder}/pooler.lua
+defaults
+  timeout connect 5s
+  timeout client 5m
+  timeout server 5m
+backend primary
+  server leader {address}:{port} check inter 1h
+frontend pooler
+  bind {folder}/pooler
+  tcp-request inspect-delay 5m
+  tcp-request content lua.await_leader
+  default_backend primary
+frontend pooler_pause
+  bind {folder}/pause
+  tcp-request content use-service lua.pooler_pause
+"""
+
+
+class Answering(socketserver.BaseRequestHandler):
+    def handle(self) -> None:
+        with suppress(OSError):
+            if self.request.recv(100):
+                self.request.sendall(b"N")
+
+
+class Leader(socketserver.ThreadingTCPServer):
+    daemon_threads, request_queue_size = True, socket.SOMAXCONN
+
+
+@pytest.mark.parametrize("suite", ["installed", "trixie"])
+def test_the_waiting_connections_of_many_pools_share_their_looks(
+    own_folder: Path, suite: str
+) -> None:
+    words = ["/usr/sbin/haproxy"] if suite == "installed" else debian.haproxy(suite)
+    values = {"socket": f"{own_folder}/pause", "checked": "primary"}
+    script = render("pgstead.agent", "load_balancer/pooler.lua.j2", **values)
+    (own_folder / "pooler.lua").write_text(script)
+    (own_folder / "counter.lua").write_text(COUNTER)
+    with ExitStack() as opened:
+
+        def looks() -> int:
+            with suppress(OSError), sent(own_folder / "admin", "looks") as admin:
+                return int(admin.recv(100))
+            return 0
+
+        leader = opened.enter_context(Leader((ADDRESS, 0), Answering))
+        threading.Thread(target=leader.serve_forever).start()
+        opened.callback(leader.shutdown)
+        text = POOLERS_WAY.format(folder=own_folder, address=ADDRESS, port=leader.server_address[1])
+        (own_folder / "haproxy.cfg").write_text(text)
+        began = time.monotonic()
+        haproxy = subprocess.Popen([*words, "-db", "-f", own_folder / "haproxy.cfg"])
+        opened.callback(opened.enter_context(haproxy).kill)
+        wait(looks, deadline=30, what="HAProxy")
+        pools = [opened.enter_context(sent(own_folder / "pooler", "login")) for _ in range(100)]
+        wait(lambda: looks() > 1000, deadline=60, what="many looks")
+        # Each second has 100 shared looks, and 2 of each connection's own.
+        assert looks() < (time.monotonic() - began + 1) * (110 + 2 * len(pools))
+        opened.enter_context(sent(own_folder / "admin", "release"))
+        assert [pool.recv(1) for pool in pools] == [b"N"] * len(pools)
