@@ -227,7 +227,10 @@ def test_only_a_long_queue_at_the_pooler_is_a_problem() -> None:
     assert "at a former process of the pooler for 12 s" in former
 
 
-def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("invalid", "looks"), [(["d03"], 6), ([f"d0{n}" for n in range(8)], 8)])
+def test_many_databases_are_visited_in_turn(
+    monkeypatch: pytest.MonkeyPatch, invalid: list[str], looks: int
+) -> None:
     clock = SimpleNamespace(now=1000.0)
     monkeypatch.setattr(queries, "time", SimpleNamespace(monotonic=lambda: clock.now))
     names = [f"d{one:02}" for one in range(40)]
@@ -238,7 +241,7 @@ def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
     def opener(name: str) -> Iterator[SqlAsker]:
         clock.now += 0.125
         visited.append(name)
-        answer = {**server, "last": None, "sequences": [], "indexes": ["i"] * (name == "d03")}
+        answer = {**server, "last": None, "sequences": [], "indexes": ["i"] * (name in invalid)}
         answer |= {"exposed": [], "uninstalled": [], "dump_locks": 5}
 
         def ask(sql: str) -> str:
@@ -253,11 +256,11 @@ def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
     reader = ServerReader()
     reader.facts(opener)
     assert visited == ["postgres", *names[:16]]
-    for _ in range(6):
+    for _ in range(looks):
         visited.clear()
         clock.now += 60
         contents = reader.facts(opener)["contents"]
-        assert visited[:2] == ["postgres", "d03"]
+        assert visited[1] in invalid
         assert len(visited) <= 6
     assert [name for name, one in contents.items() if one is None] == ["locked"]
 

@@ -373,9 +373,12 @@ class ServerReader:
         self._contents = {name: self._contents[name] for name in names if name in self._contents}
         began = time.monotonic()
         due = [name for name in names if self._due[name] <= began and name not in locked]
-        # Those that applications use come first, and those in which something was found.
+        # Those that applications use come first, and a few in which something was found. These are
+        # due at every look, so all of them would leave no turn to the others.
         busy = {one["database"] for one in found["users"]}
-        due.sort(key=lambda name: (not self._has_findings(name), self._due[name], name not in busy))
+        due.sort(key=lambda name: (self._due[name], name not in busy))
+        urgent = list(filter(self._has_findings, due))[: _DATABASES_AT_ONCE // 2]
+        due.sort(key=lambda name: name not in urgent)
         for name in due[: _DATABASES_AT_ONCE if self._contents else None]:
             if time.monotonic() - began < _DATABASES_SECONDS:
                 self._visit(opener, name)
