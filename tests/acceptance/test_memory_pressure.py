@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import psycopg
@@ -12,65 +10,18 @@ import pytest
 
 from pgstead.waiting import wait
 from support.hosts.fixtures import hosts
-from support.hosts.lab import PROXY, Host
+from support.hosts.lab import PROXY
+from support.hosts.limits import little_memory, needs_cgroups, use_up_the_memory
 from support.stack import FEW_CHECKS, LONG_STALL, stack_in
 
-CGROUPS = Path("/sys/fs/cgroup/memory")
 LIMIT = 600 * 1024**2
-SESSIONS = 80
 
 pytestmark = [
     pytest.mark.real,
     pytest.mark.exhaustive,
     pytest.mark.timeout(1800),
-    pytest.mark.skipif(not CGROUPS.is_dir(), reason="needs memory cgroups of version 1"),
+    needs_cgroups,
 ]
-
-
-def processes(host: Host) -> list[str]:
-    """Those of all its servers, as this computer numbers them."""
-    services = Path(f"/proc/{host.first}/root/sys/fs/cgroup/system.slice")
-    return [
-        pid for one in services.glob("pgstead_*/cgroup.procs") for pid in one.read_text().split()
-    ]
-
-
-@contextmanager
-def little_memory(host: Host) -> Iterator[Path]:
-    """Its servers share a cgroup below this process's own, so nothing else can be killed."""
-    lines = Path("/proc/self/cgroup").read_text().splitlines()
-    own = CGROUPS / next(one for one in lines if ":memory:" in one).split(":")[2].lstrip("/")
-    group = own / f"pgstead-test-{os.getpid()}"
-
-    def move(pids: list[str], into: Path) -> None:
-        for pid in pids:
-            with suppress(ProcessLookupError):
-                (into / "cgroup.procs").write_text(pid)
-
-    def is_empty() -> bool:
-        left = (group / "cgroup.procs").read_text().split()
-        move(left, own)
-        return not left
-
-    group.mkdir()
-    try:
-        (group / "memory.limit_in_bytes").write_text(str(LIMIT))
-        (group / "memory.swappiness").write_text("0")
-        move(processes(host), group)
-        yield group
-    finally:
-        wait(is_empty, deadline=30, what="the processes to leave their cgroup")
-        group.rmdir()
-
-
-def use_up_the_memory(dsn: str) -> None:
-    """Each session stays smaller than Patroni, which the kernel would choose by size."""
-    with ExitStack() as sessions, suppress(psycopg.OperationalError):
-        for _ in range(SESSIONS):
-            session = psycopg.connect(dsn, autocommit=True)
-            sessions.callback(session.close)
-            for part in range(12):
-                session.execute(f"select set_config('a.b{part}', repeat('x', 1000000), false) = ''")
 
 
 def writes(dsn: str) -> bool:
@@ -108,7 +59,7 @@ def test_a_query_is_killed_and_every_server_goes_on(folder: Path) -> None:
             ).stdout
 
         before = servers()
-        with little_memory(host) as group:
+        with little_memory(host, LIMIT) as group:
             use_up_the_memory(dsn)
             assert "oom_kill 0" not in (group / "memory.oom_control").read_text()
         wait(lambda: writes(dsn), deadline=120, what="writes after the crash recovery")

@@ -49,9 +49,12 @@ def unfit(name: str) -> Keys:
     return {PRESENCE_KEYS + name: stored({"tasks": {"failover": {"unfit": "its disk hangs"}}})}
 
 
-def votes(revision: int = 30, term: int = TERM, position: int = 0, **states: str) -> Keys:
+def votes(
+    revision: int = 30, term: int = TERM, position: int = 0, backlog: int = 0, **states: str
+) -> Keys:
+    wal = {"position": position, "backlog": backlog}
     return {
-        VOTE_KEYS + name: stored({"state": state, "term": term, "position": position}, revision)
+        VOTE_KEYS + name: stored({"state": state, "term": term, **wal}, revision)
         for name, state in states.items()
     }
 

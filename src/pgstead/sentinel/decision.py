@@ -166,6 +166,8 @@ def _sign_of_life(evidence: Evidence, seen: Seen) -> str:
         return f"but still sends WAL to {streaming}"
     if any(member.failsafe for member in seen.others):
         return "but still leads in failsafe mode"
+    if seen.dcs and seen.dcs.leader_busy:
+        return "but its agent says that it is busy"
     return ""
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from pgstead.agent.daemon.holds import held_machines
 from pgstead.agent.failover.cluster import cluster_state
+from pgstead.agent.failover.decision import failover_report
 from pgstead.clients.etcd import KeyValue
 from pgstead.errors import ClientError
 from pgstead.sentinel.observation import Dcs, Lease
@@ -22,9 +23,11 @@ def parse(patroni: Mapping[str, KeyValue], own: Mapping[str, KeyValue]) -> Dcs:
     cluster = cluster_state(patroni)
     if cluster is None:
         raise ClientError("cannot read Patroni's dynamic configuration in etcd")
+    leader = cluster.leader.member if cluster.leader else ""
     return Dcs(
         **vars(cluster),
         active_sentinel=own["acting"].value if "acting" in own else "",
+        leader_busy="busy" in failover_report(patroni, leader),
         resting="resting" in own,
         fenced={
             name.removeprefix(FENCED): note.value

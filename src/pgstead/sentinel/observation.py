@@ -30,7 +30,8 @@ class Dcs(ClusterState):
 
     `lease` is None where nobody leads. `active_sentinel` is the one that may act. `resting` tells
     of a fencing a moment ago, `fenced` of the machines that a sentinel is fencing, with their
-    boots. A command works on the `held_machines`.
+    boots. A command works on the `held_machines`. `leader_busy` is whether the leader's agent
+    finds it under load.
     """
 
     lease: Lease | None = None
@@ -38,6 +39,7 @@ class Dcs(ClusterState):
     resting: bool = False
     fenced: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     held_machines: frozenset[str] = frozenset()
+    leader_busy: bool = False
 
 
 @dataclass(frozen=True, slots=True)

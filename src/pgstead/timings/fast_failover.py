@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from pgstead.agent.failover.load import COMMIT_SECONDS
 from pgstead.timings.settings import Client, Settings
 from pgstead.timings.table import AGENT, LIBPQ, PATRONI
 from pgstead.timings.worst_case import (
@@ -88,6 +89,8 @@ def _bound(settings: Settings, fault: str, *, shares_hosts: bool) -> Bound:
 def _failover(settings: Settings, fault: str) -> Iterator[Term]:
     assert settings.agent is not None  # noqa: S101 - there is no obstacle
     yield Term(settings.agent.stall, "the leader is silent (stall)", AGENT)
+    if fault.endswith("frozen"):
+        yield Term(COMMIT_SECONDS, "its kernel answers, so it may only be slow", AGENT)
     if fault == "both-leaders-dead" and settings.etcd is not None:
         # The election runs meanwhile, and the votes wait for its end.
         elected = next(election(settings.etcd))

@@ -121,6 +121,9 @@ def test_the_voter_with_most_wal_that_may_lead_gets_the_key() -> None:
     assert successor(member("c", tags={"nofailover": True})) == "b"
     assert successor(unfit("c")) == "b"
     assert successor(sync("")) == "c"
+    assert successor(votes(position=1, backlog=9, c=REVOKED)) == "c"
+    assert successor(votes(position=1, b=REVOKED)) == "b"
+    assert successor(votes(position=1, backlog=9, b=REVOKED)) == "c"
 
 
 def test_after_many_failovers_a_leader_is_deposed_once_it_has_failed_for_long() -> None:

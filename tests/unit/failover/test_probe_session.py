@@ -1,5 +1,6 @@
 """A probe does not make a slow server begin one login after another."""
 
+import math
 import socket
 import struct
 from collections.abc import Iterator
@@ -47,6 +48,18 @@ def test_a_slow_server_gets_one_connection_and_its_late_answer_is_read(
         with pytest.raises(SqlError, match="too many clients"):
             session.rows("SELECT")
     assert not session.is_logging_in
+
+
+def test_the_kernel_of_a_server_that_does_nothing_is_heard_until_the_session_ends(
+    session: ProbeSession,
+) -> None:
+    assert session.kernel_silence(0) == math.inf
+    for _ in range(2):  # only keepalives are answered in the second attempt
+        with pytest.raises(SqlError, match="timed out"):
+            session.rows("SELECT")
+    assert session.kernel_silence(100) == 0
+    session.close()
+    assert session.kernel_silence(103) == 3
 
 
 def test_a_login_is_given_up_in_the_end(

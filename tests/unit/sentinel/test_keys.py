@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.daemon.keys import HELD_KEYS
+from pgstead.agent.daemon.keys import HELD_KEYS, PRESENCE_KEYS
 from pgstead.agent.failover.cluster import LeaderKey, Mode, Sync
 from pgstead.clients.etcd import KeyValue
 from pgstead.errors import ClientError
@@ -49,6 +49,12 @@ def test_everything_of_a_healthy_cluster() -> None:
     assert (found.paused, found.failover, found.resting) == (False, False, False)
     assert found.active_sentinel == "me"
     assert found.fenced == {"machine": "boot"}
+
+
+def test_only_the_leaders_agent_can_call_it_busy() -> None:
+    busy = {f"{PRESENCE_KEYS}a": {"tasks": {"failover": {"busy": 1.5}}}}
+    assert parse(keys(leader="a", **busy), {}).leader_busy
+    assert not parse(keys(leader="b", **busy), {}).leader_busy
 
 
 def test_what_is_not_there() -> None:

@@ -108,7 +108,7 @@ def test_patient_clients_of_a_dead_host_wait_longer(clock: Clock) -> None:
     patient = replace(clock(), client=replace(DSN, tcp_user_timeout=10))
     found = with_agents(patient, shares_hosts=True)
     assert found["leader-dead"].seconds == 10 + 1 + 2
-    assert found["postgres-frozen"].seconds == 4
+    assert found["postgres-frozen"].seconds == 9
 
 
 def test_the_manual_has_the_figures(clock: Clock) -> None:

@@ -1,6 +1,6 @@
 """Decides an agent's next step in a fast failover. Pure: no I/O, no clock.
 
-1. Each standby *suspects* a leader that is silent, or that completes no commits.
+1. Each standby *suspects* a leader that is silent, completes no commits, or has a full disk.
 2. When all voters and most members do, each *revokes* it: it promises on disk to acknowledge
    nothing to that leader, blocks it in its packet filter, and says so in etcd with its position.
 3. When all voters have revoked, the leader cannot complete a commit. One agent *deposes* it, by
@@ -10,9 +10,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from pgstead.agent.common.wal import WalEnd
-from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, VOTE_KEYS
-from pgstead.agent.failover.cluster import FOLLOWS, Mode
+from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, PRESENCE_KEYS, VOTE_KEYS
+from pgstead.agent.failover.cluster import FOLLOWS, Mode, Stored, stored_json
 from pgstead.agent.failover.observation import (
     REVOKED,
     SUSPECTS,
@@ -21,6 +23,7 @@ from pgstead.agent.failover.observation import (
     Observation,
     Promise,
 )
+from pgstead.agent.failover.room import Room
 from pgstead.agent.failover.steps import (
     Block,
     CastVote,
@@ -92,6 +95,21 @@ def is_in_order(view: EtcdView) -> bool:
     return all(member.streams and member.timeline == leader.timeline for member in others)
 
 
+def failover_report(keys: Mapping[str, Stored], member: str) -> dict[str, object]:
+    """What the task `failover` of that member's agent says; empty if it does not run."""
+    presence = stored_json(keys, PRESENCE_KEYS + member) or {}
+    return dict(presence.get("tasks", {}).get("failover", {}))
+
+
+def has_room_elsewhere(view: EtcdView) -> bool:
+    """Whether the leader's disk is full, while a standby that can take over has ample room."""
+    members = (view.leader, *view.voters)
+    rooms = {name: failover_report(view.keys, name).get("room") for name in members}
+    return rooms[view.leader] == Room.NONE and any(
+        rooms[name] == Room.AMPLE and view.may_lead(name) for name in view.voters
+    )
+
+
 def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
     """Suspect a leader that has failed, and make the promise once the others agree."""
     own_vote, server = view.vote_of(seen.me), seen.server
@@ -133,7 +151,8 @@ def _in_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> Fa
         for name in view.voters
     ):
         return Wait(closely=True)
-    successor = view.best_of({name: WalEnd(0, view.votes[name].position) for name in view.voters})
+    ends = {name: WalEnd(0, view.votes[name].position) for name in view.voters}
+    successor = view.best_of(ends, {name: view.votes[name].backlog for name in view.voters})
     votes = (VOTE_KEYS + name for name in (seen.me, *view.voters))
     relied_on = ("leader", "sync", "config", "failover", HOLD_KEY, LAST_LEADER_KEY, *votes)
     return Depose(successor, view.revisions(*relied_on))
@@ -156,4 +175,5 @@ def _after_promised_term(seen: Observation, view: EtcdView, promise: Promise) ->
 
 
 def _vote(seen: Observation, view: EtcdView, state: str) -> CastVote:
-    return CastVote(state, view.revisions("leader", VOTE_KEYS + seen.me), seen.server.position)
+    unchanged = view.revisions("leader", VOTE_KEYS + seen.me)
+    return CastVote(state, unchanged, seen.server.position, seen.server.backlog)

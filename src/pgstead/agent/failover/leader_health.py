@@ -1,10 +1,12 @@
-"""A standby's judgement of the leader of one term: is it silent, and can clients commit?"""
+"""A standby's judgement of the leader of one term: is it dead, sick, or only busy?"""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import math
+from collections.abc import Collection, Mapping
 
 from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.failover.load import BUSY_SECONDS
 from pgstead.agent.failover.probes import (
     SLOW_DISK_SECONDS,
     CommitProbe,
@@ -15,9 +17,6 @@ from pgstead.agent.failover.probes import (
     PeerProbe,
 )
 
-COMMIT_SECONDS = 5.0
-"""How much longer than `stall` a leader that answers may send no WAL, or take no connection."""
-
 
 class LeaderHealth:
     """Starts its probes at once. `since` is when this agent began to listen to the leader."""
@@ -26,7 +25,9 @@ class LeaderHealth:
         self, address: str, own: OwnProbe, disk: DiskProbe, stall: float, since: float
     ) -> None:
         self.address, self.since = address, since
-        self._own, self._disk = own, disk
+        self._own, self._disk, self._stall = own, disk, stall
+        self._sign_of_load: object = None
+        self._busy_at = -math.inf
         self._answers = LeaderProbe(own.member, address, stall / 5)
         self._commits = CommitProbe(own.member, address, own)
         self._connections = ConnectionProbe(own.member, address)
@@ -42,24 +43,34 @@ class LeaderHealth:
         """Seconds for which the current question has had no answer, whatever the cause."""
         return self._answers.silence(now)
 
+    def hear_of_load(self, report: Mapping[str, object], now: float) -> None:
+        """Take the report of the leader's agent; it is empty if that agent's lease has ended."""
+        if report and (sign := report.get("busy")) != self._sign_of_load:
+            self._sign_of_load, self._busy_at = sign, now if sign else -math.inf
+
     def silent_for(self, now: float) -> float:
-        """Seconds without an answer and without a message in the stream of WAL.
+        """Seconds without an answer, a message in the stream of WAL, or a sign of its kernel.
 
         A leader that never answered this agent is not silent: a firewall may be in between.
         """
         if not self.has_answered:
             return 0.0
-        own = self._own
-        return min(self.unanswered_for(now), now - own.received, now - self.since, own.steady(now))
+        own, kernel = self._own, self._answers.session.kernel_silence(now)
+        heard = max(own.received, self.since)
+        return min(self.unanswered_for(now), kernel, now - heard, own.steady(now))
 
     def stalled_for(self, now: float) -> float:
         """Seconds for which a new client could not have committed.
 
         A slow disk still delivers some WAL. The time counts only while this member could do better:
-        its own disk works, and it could replicate with another standby.
+        its own disk works, and it could replicate with another standby. Nor does it count while
+        the leader is busy, unless it answers other questions at once: then load is not the cause.
         """
+        waited = self.commit_waits_for(now)
+        if now - self._busy_at < self._stall + BUSY_SECONDS:
+            waited = min(waited, self._answers.prompt_for(now), self._connections.prompt_for(now))
         peers_work = max((peer.good_for(now) for peer in self._peers.values()), default=0.0)
-        return min(self.commit_waits_for(now), self._disk.good_for(now), peers_work)
+        return min(waited, self._disk.good_for(now), peers_work)
 
     def ask_peers(
         self, member: LocalMember, addresses: Collection[str], login: dict[str, str], now: float
@@ -77,7 +88,8 @@ class LeaderHealth:
             probe.ended = True
 
     def commit_waits_for(self, now: float) -> float:
-        """Seconds for which a connection has waited, or the trial commit without any WAL."""
-        committing = min(self._commits.silence(now), now - self._own.advanced)
+        """Seconds for which a connection has waited, or a statement without any WAL."""
+        unanswered = self.unanswered_for(now) if self.has_answered else 0.0
+        committing = min(max(self._commits.silence(now), unanswered), now - self._own.advanced)
         connecting = self._connections.silence(now) if self._connections.answered else 0.0
         return min(max(committing, connecting), now - self.since)

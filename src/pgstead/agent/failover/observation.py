@@ -40,13 +40,14 @@ _QUICKLY_FETCHED = 16 << 20
 class Vote:
     """What a standby says of the leader of a term, and the etcd revision that stored it.
 
-    `position` is how much WAL the standby had then, in bytes.
+    `position` is how much WAL the standby had then, and `backlog` how much it had yet to replay.
     """
 
     state: str
     term: int
     revision: int
     position: int = 0
+    backlog: int = 0
 
 
 class LastLeader(NamedTuple):
@@ -141,15 +142,17 @@ class EtcdView:
         member = self.members.get(name)
         return bool(member and member.running and member.eligible and name not in self.unfit)
 
-    def best_of(self, ends: Mapping[str, WalEnd]) -> str:
+    def best_of(self, ends: Mapping[str, WalEnd], backlogs: Mapping[str, int]) -> str:
         """Of those members that may lead, the one with most WAL; empty if there is none.
 
         A last choice gives way to a member that is nearly as far, whose guard fetches the rest.
+        Among equals, the one with least to replay is promoted soonest.
         """
 
-        def rank(name: str) -> tuple[int, int, int]:
-            handicap = _QUICKLY_FETCHED if name in self.last_choices else 0
-            return ends[name].timeline, ends[name].position - handicap, self.members[name].priority
+        def rank(name: str) -> tuple[int, ...]:
+            timeline, position = ends[name]
+            position -= _QUICKLY_FETCHED if name in self.last_choices else 0
+            return timeline, position, self.members[name].priority, -backlogs[name]
 
         return max(sorted(filter(self.may_lead, ends)), key=rank, default="")
 
@@ -187,7 +190,8 @@ class OwnServer:
     """The agent's own PostgreSQL. It is neither `primary` nor `standby` while it is down.
 
     `streamed` is whether it has streamed since its start: only then has it replayed all WAL on
-    its disk, so that `position` is its true end of WAL. `sender` is the address it streams from.
+    its disk, so that `position` is its true end of WAL. `sender` is the address it streams from,
+    and `backlog` the bytes that it has yet to replay.
     """
 
     primary: bool = False
@@ -195,13 +199,14 @@ class OwnServer:
     streamed: bool = False
     sender: str = ""
     position: int = 0
+    backlog: int = 0
 
 
 @dataclass(frozen=True)
 class Observation:
     """All that `decision.next_step` depends on. `view` is None without an answer from etcd.
 
-    `leader_failed` is whether the leader of the view's term is silent or completes no commits;
+    `leader_failed` is whether the leader of the view's term is silent, sick or full;
     `failed_long` is whether that has lasted for Patroni's `ttl`. `blocks` is whether the packet
     filter keeps the promise. The promise is `overdue` once the others have had enough time to make
     theirs, or if an earlier process made it. `trouble` is why this agent cannot take part.
@@ -254,6 +259,7 @@ def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:
                 vote["term"],
                 keys[VOTE_KEYS + name].revision,
                 vote.get("position", 0),
+                vote.get("backlog", 0),
             )
             for name, vote in documents(VOTE_KEYS).items()
         },

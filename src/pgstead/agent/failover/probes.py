@@ -8,15 +8,19 @@ import socket
 import struct
 import threading
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
 
 from pgstead.agent.common.files import probe_disk
 from pgstead.agent.common.wal import parse_lsn
-from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.web import web_request
+from pgstead.agent.failover.load import LoadGauge, read_process
 from pgstead.agent.failover.observation import OwnServer
 from pgstead.agent.failover.probe_session import ProbeSession
+from pgstead.agent.failover.room import Room, read_room
+from pgstead.agent.postgres.server_processes import ServerProcesses
 
 _OWN_QUERY = """
 SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), sender_host,
@@ -57,6 +61,8 @@ _RETRY_SECONDS, _QUICK_RETRIES = 2.0, 50
 
 SLOW_DISK_SECONDS = 3.0
 
+_SLOW_ANSWER_SECONDS = 0.5
+
 
 class Probe(threading.Thread):
     """Asks a server every `interval`, until it is `ended`; without an `address`, the own one.
@@ -69,14 +75,19 @@ class Probe(threading.Thread):
         self.member, self.address, self.interval = member, address, interval
         self.waiting: float | None = None
         self.answered = self.ended = False
+        self.session, self._slow_at = ProbeSession(member, address), -math.inf
 
     def silence(self, now: float) -> float:
         """Seconds for which it has waited for an answer."""
         waiting = self.waiting
         return 0.0 if waiting is None else now - waiting
 
+    def prompt_for(self, now: float) -> float:
+        """Seconds for which no answer has been slow."""
+        return 0.0 if self.silence(now) > _SLOW_ANSWER_SECONDS else now - self._slow_at
+
     def run(self) -> None:
-        with closing(ProbeSession(self.member, self.address)) as session:
+        with closing(self.session) as session:
             failures = 0
             while not self.ended:
                 asked = time.monotonic()
@@ -87,6 +98,8 @@ class Probe(threading.Thread):
                 except SqlError:
                     alive, failures = self._is_alive_despite_error(session), failures + 1
                 if alive:
+                    now = time.monotonic()
+                    self._slow_at = now - self.prompt_for(now)
                     self.waiting, self.answered = None, True
                 time.sleep(_RETRY_SECONDS if failures > _QUICK_RETRIES else self.interval)
 
@@ -101,10 +114,20 @@ class Probe(threading.Thread):
 class LeaderProbe(Probe):
     """Finds a silent leader. One whose server is down while its Patroni runs is left to Patroni."""
 
+    _was_open = _was_refused = False
+
     def _ask(self, session: ProbeSession, asked: float) -> None:  # noqa: ARG002
-        session.rows("SELECT")
+        self._was_open = session.is_open
+        try:
+            session.rows("SELECT")
+        except SqlError as error:
+            self._was_refused = bool(SERVERS_WORDS.search(str(error)))
+            raise
 
     def _is_alive_despite_error(self, session: ProbeSession) -> bool:
+        # A ping is the last resort, since the server's kernel cannot be heard meanwhile.
+        if self._was_refused or self._was_open:
+            return self._was_refused
         if super()._is_alive_despite_error(session):
             return True
         if session.is_logging_in:
@@ -215,11 +238,21 @@ class FollowerProbe(Probe):
     sends from another address than its own, so an answer counts only with the right address.
     """
 
-    followed = 0.0
+    followed, _follows = 0.0, False
+
+    def out_of_touch(self, now: float) -> float:
+        """Seconds since its kernel was heard in a session whose last answer was that it follows."""
+        return self.session.kernel_silence(now) if self._follows else math.inf
 
     def _ask(self, session: ProbeSession, asked: float) -> None:
-        rows, own = session.repeated_rows(_FOLLOWER_QUERY), self.member.address
-        if rows and f"host={own}" in rows[0][0].split() and rows[0][1] == own:
+        try:
+            rows = session.repeated_rows(_FOLLOWER_QUERY)
+        except SqlError:
+            self._follows = False
+            raise
+        own = self.member.address
+        self._follows = bool(rows) and f"host={own}" in rows[0][0].split() and rows[0][1] == own
+        if self._follows:
             self.followed = asked
 
 
@@ -250,7 +283,8 @@ class OwnProbe(Probe):
         if (received, replayed) != self._positions:
             self._positions, self.advanced = (received, replayed), now
         position = max(parse_lsn(text or "0/0") for text in (received, replayed))
-        self.server = OwnServer(not standby, standby, standby and bool(received), sender, position)
+        streamed, backlog = standby and bool(received), position - parse_lsn(replayed or "0/0")
+        self.server = OwnServer(not standby, standby, streamed, sender, position, backlog)
         if age:
             self.received = asked - max(float(age), 0.0)
 
@@ -261,11 +295,14 @@ class OwnProbe(Probe):
 
 
 class DiskProbe(threading.Thread):
-    """Writes to the disk of the member's data every two seconds, until it is `ended`."""
+    """Writes to the disk of the member's data every two seconds, until it is `ended`.
+
+    `room` is the better of the last two findings: a query's temporary files go when it fails.
+    """
 
     def __init__(self, member: LocalMember) -> None:
         super().__init__(daemon=True)
-        self.ended = False
+        self.ended, self.room = False, Room.AMPLE
         self._data, self._error = member.data, ""
         self._waiting: float | None = None
         self._good_since = time.monotonic()
@@ -281,15 +318,51 @@ class DiskProbe(threading.Thread):
         return "its disk does not complete writes" if hangs else self._error
 
     def run(self) -> None:
+        room = Room.AMPLE
         while not self.ended:
             began = self._waiting = time.monotonic()
+            before, room = room, read_room(self._data)
             try:
                 probe_disk(self._data)
                 self._error = ""
-            except OSError as error:  # a full disk and missing data have their own alerts
+            except OSError as error:  # missing data has its own alert
                 is_broken = error.errno in (errno.EIO, errno.EROFS)
                 self._error = f"its disk refuses writes ({error.strerror})" if is_broken else ""
+                room = Room.NONE if error.errno in (errno.ENOSPC, errno.EDQUOT) else room
+            self.room = max(before, room)
             if self._error or time.monotonic() - began > SLOW_DISK_SECONDS:
                 self._good_since = time.monotonic()
             self._waiting = None
+            time.sleep(2.0)
+
+
+class LoadProbe(threading.Thread):
+    """Samples the processes of the own server while it is a primary, until it is `ended`.
+
+    `busy_at` is when it last found load. It announces each such time, and None after two samples
+    without.
+    """
+
+    busy_at, ended = -math.inf, False
+
+    def __init__(
+        self, own: OwnProbe, disk: DiskProbe, announce: Callable[[float | None], None]
+    ) -> None:
+        super().__init__(daemon=True)
+        self._own, self._disk, self._announce = own, disk, announce
+
+    def run(self) -> None:
+        server, gauge, is_busy = ServerProcesses(self._own.member.data), LoadGauge(), False
+        while not self.ended:
+            was_busy, is_busy = is_busy, False
+            if self._own.server.primary:
+                children = {pid: read_process(pid) for pid in server.children()}
+                postmaster, now = read_process(server.postmaster), time.monotonic()
+                hangs = bool(self._disk.trouble(now, SLOW_DISK_SECONDS))
+                is_busy = gauge.is_busy(postmaster, children, now, disk_hangs=hangs)
+            if is_busy:
+                self.busy_at = time.monotonic()
+                self._announce(round(time.time(), 1))
+            elif not was_busy:
+                self._announce(None)
             time.sleep(2.0)

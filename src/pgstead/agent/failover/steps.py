@@ -26,6 +26,7 @@ class CastVote(FailoverStep):
     state: str
     unchanged: Mapping[str, int]
     position: int = 0
+    backlog: int = 0
 
 
 @dataclass(frozen=True)

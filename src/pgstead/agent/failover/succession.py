@@ -88,7 +88,8 @@ def furthest_candidate(view: EtcdView, reports: Mapping[str, WalReport]) -> str:
     ends = {name: report.end for name, report in reports.items() if not report.primary}
     most = max((reports[name].slots for name in filter(view.may_lead, ends)), default=0)
     losing = (name for name in ends if reports[name].slots < most)
-    return replace(view, last_choices=view.last_choices.union(losing)).best_of(ends)
+    backlogs = {name: report.backlog for name, report in reports.items()}
+    return replace(view, last_choices=view.last_choices.union(losing)).best_of(ends, backlogs)
 
 
 def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) -> Proof:

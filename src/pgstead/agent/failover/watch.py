@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -17,11 +18,19 @@ from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS,
 from pgstead.agent.daemon.member import address_in
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
-from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, is_in_order, next_step
+from pgstead.agent.failover.decision import (
+    FAILOVER_PERIOD,
+    failover_report,
+    has_room_elsewhere,
+    hindrance,
+    is_in_order,
+    next_step,
+)
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
-from pgstead.agent.failover.leader_health import COMMIT_SECONDS, LeaderHealth
+from pgstead.agent.failover.leader_health import LeaderHealth
 from pgstead.agent.failover.leader_key import give_leader_key
+from pgstead.agent.failover.load import BUSY_SECONDS, COMMIT_SECONDS
 from pgstead.agent.failover.observation import (
     REVOKED,
     SUSPECTS,
@@ -31,8 +40,9 @@ from pgstead.agent.failover.observation import (
     etcd_view,
 )
 from pgstead.agent.failover.packet_filter import PacketFilter
-from pgstead.agent.failover.probes import DiskProbe, FollowerProbe, OwnProbe
+from pgstead.agent.failover.probes import DiskProbe, FollowerProbe, LoadProbe, OwnProbe
 from pgstead.agent.failover.proof import Roster, needs_leader, roster_from
+from pgstead.agent.failover.room import Room
 from pgstead.agent.failover.steps import (
     Block,
     CastVote,
@@ -63,16 +73,31 @@ and without fencing."""
 class Gatekeeper(threading.Thread):
     """Keeps the gate of a primary, in a thread of its own: etcd may be slow to fail."""
 
-    def __init__(self, agent: Agent, own: OwnProbe, packets: PacketFilter, stall: float) -> None:
+    def __init__(
+        self, agent: Agent, own: OwnProbe, load: LoadProbe, packets: PacketFilter, stall: float
+    ) -> None:
         super().__init__(daemon=True)
         self.tenure, self.ended = Tenure(), False
         self._agent, self._own, self._packets, self._stall = agent, own, packets, stall
+        self._load = load
         self._followers: dict[str, FollowerProbe] = {}
         self._doubt = threading.Event()
 
     @property
     def followed(self) -> float:
         return max((probe.followed for probe in list(self._followers.values())), default=0.0)
+
+    def out_of_touch(self, now: float) -> float:
+        """Seconds since any voter that follows, or its kernel, was last heard."""
+        followers = list(self._followers.values())
+        return min([now - self.followed, *(probe.out_of_touch(now) for probe in followers)])
+
+    def _slow_limit(self, now: float, limit: float) -> float:
+        """For how long the standbys leave a leader alone whose kernel they hear."""
+        if now - self.followed <= limit or self.out_of_touch(now) > limit:
+            return 0.0
+        is_busy = now - self._load.busy_at < self._stall + BUSY_SECONDS
+        return math.inf if is_busy else self._stall + COMMIT_SECONDS
 
     def have_all_followed(self, since: float) -> bool:
         return all(probe.followed > since for probe in self._followers.values())
@@ -98,8 +123,11 @@ class Gatekeeper(threading.Thread):
             if not self._own.server.primary:
                 self.tenure = Tenure()
             # A little longer than the standbys wait, so that holding never makes them suspect.
-            now = time.monotonic()
-            state = gate_state(self.tenure, self.followed, now, 1.2 * self._stall, closed)
+            now, limit = time.monotonic(), 1.2 * self._stall
+            slow_limit = self._slow_limit(now, limit)
+            state = gate_state(
+                self.tenure, self.followed, now, limit, closed, slow_limit=slow_limit
+            )
             closed = None if state == GATE_OPEN else closed or now
             if state != self._packets.gate:
                 with suppress(OSError):  # the task reports a packet filter that fails
@@ -151,7 +179,9 @@ class FailoverWatch:
         self._etcd = agent.etcd(timeout=max(stall, 1.0))
         self._packets = _own_filter(agent)
         self._own, self._disk = OwnProbe(self._member, None, stall / 5), DiskProbe(self._member)
-        self._gate = Gatekeeper(agent, self._own, self._packets, stall)
+        report = agent.for_task("load").report  # this must not hide a watch that is stuck
+        self._load = LoadProbe(self._own, self._disk, lambda at: report("failover", busy=at))
+        self._gate = Gatekeeper(agent, self._own, self._load, self._packets, stall)
         self._leader: LeaderHealth | None = None
         self._ages = FailoverAges()
         self._promise, self._promised = _kept_promise(agent), float("-inf")
@@ -164,7 +194,7 @@ class FailoverWatch:
         """How the leader has failed, in words; empty while it works."""
 
     def run(self) -> None:
-        for thread in (self._own, self._disk, self._gate):
+        for thread in (self._own, self._disk, self._load, self._gate):
             thread.start()
         while True:
             seen = self._observe()
@@ -189,7 +219,7 @@ class FailoverWatch:
 
     def close(self) -> None:
         """The block stays for the next watch. A gate that nobody keeps is opened."""
-        self._own.ended = self._disk.ended = self._gate.ended = True
+        self._own.ended = self._disk.ended = self._load.ended = self._gate.ended = True
         if self._leader is not None:
             self._leader.end()
         self._etcd.close()
@@ -207,6 +237,8 @@ class FailoverWatch:
     def _are_probes_well(self, view: EtcdView) -> bool:
         server, leader, now = self._own.server, self._leader, time.monotonic()
         if self._lateness(now) > self._stall / 3 or not self._disk.good_for(now):
+            return False
+        if self._disk.room == Room.NONE:
             return False
         if leader is None:
             return server.primary and self._gate.have_all_followed(now - self._stall)
@@ -239,7 +271,7 @@ class FailoverWatch:
     def _lateness(self, now: float) -> float:
         if self._gate.tenure.view is None:
             return self._silence(now)
-        late = max(now - self._gate.followed, self._own.silence(now))
+        late = max(self._gate.out_of_touch(now), self._own.silence(now))
         return late if self._gate.tenure.is_exposed(now) else 0.0
 
     def _silence(self, now: float) -> float:
@@ -262,6 +294,7 @@ class FailoverWatch:
         failures = (
             (self._silence(now) > self._stall, f"has been silent for {self._stall:g} s"),
             (self._lease_ends, "does not renew its lease"),
+            (self._leader and view and has_room_elsewhere(view), "has a full disk"),
             (
                 stalled > self._commit_limit,
                 f"has kept clients waiting for {self._commit_limit:g} s",
@@ -314,6 +347,7 @@ class FailoverWatch:
             if address:
                 self._leader = LeaderHealth(address, self._own, self._disk, self._stall, asked)
         if self._leader is not None:
+            self._leader.hear_of_load(failover_report(view.keys, view.leader), asked)
             peers = [view.addresses[member.name] for member in view.standbys if member.name != me]
             self._leader.ask_peers(self._member, peers, self._replicator, asked)
         if address and view.cluster.leader and asked >= self._check_lease_at:
@@ -353,9 +387,17 @@ class FailoverWatch:
         )
 
     def _report(self, seen: Observation) -> None:
-        unfit = self._disk.trouble(time.monotonic(), self._commit_limit)
+        room, unfit = self._disk.room, self._disk.trouble(time.monotonic(), self._commit_limit)
+        unfit = unfit or ("its disk is full" if room == Room.NONE else "")
         reason = seen.trouble or unfit or self._why_not_ready(seen)
-        self._agent.report("failover", ready=not reason, reason=reason, unfit=unfit or None)
+        self._agent.report(
+            "failover",
+            ready=not reason,
+            reason=reason,
+            unfit=unfit or None,
+            room=int(room),
+            last_choice=room != Room.AMPLE or None,
+        )
         if not seen.leader_failed:
             self._explained = False
         elif reason and not (self._explained or seen.promise or (seen.view and seen.view.held)):
@@ -430,7 +472,8 @@ class FailoverWatch:
         key, lease = VOTE_KEYS + self._member.name, self._agent.lease
         if not lease:
             raise OSError("the agent has no lease in etcd")
-        vote = json.dumps({"state": step.state, "term": view.term, "position": step.position})
+        wal = {"position": step.position, "backlog": step.backlog}
+        vote = json.dumps({"state": step.state, "term": view.term, **wal})
         if not self._etcd.write({key: vote}, leases={key: lease}, unchanged=step.unchanged):
             return
         if step.state == SUSPECTS:

@@ -13,9 +13,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from pgstead.agent.common.files import read_text
-from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.postgres.server_processes import ServerProcesses, read_proc
 
 
 class LoginStage(NamedTuple):
@@ -42,7 +41,7 @@ class IdleClients:
     """Those of the server with that data directory."""
 
     def __init__(self, data: str) -> None:
-        self._data, self._postmaster = data, "0"
+        self._server = ServerProcesses(data)
         self._since: dict[str, float] = {}
         self._logged_in: set[str] = set()
 
@@ -62,27 +61,12 @@ class IdleClients:
 
     def _waiting(self) -> Iterator[tuple[str, LoginStage]]:
         """A process has the postmaster's title until its client has sent the startup packet."""
-        if not self._is_postmaster(self._postmaster):
-            self._postmaster = next(filter(self._is_postmaster, os.listdir("/proc")), "0")
-        pid = self._postmaster
-        children = set(_proc(f"{pid}/task/{pid}/children").split())
+        children, pid = self._server.children(), self._server.postmaster
         self._logged_in &= children
         for child in children - self._logged_in:
-            title = _proc(f"{child}/cmdline")
+            title = read_proc(f"{child}/cmdline")
             stage = PASSWORD if title.endswith(") authentication") else STARTUP
-            if stage == STARTUP and title != _proc(f"{pid}/cmdline"):
+            if stage == STARTUP and title != read_proc(f"{pid}/cmdline"):
                 self._logged_in.add(child)
-            elif ") S " in _proc(f"{child}/stat"):  # it waits, and not for a processor
+            elif ") S " in read_proc(f"{child}/stat"):  # it waits, and not for a processor
                 yield child, stage
-
-    def _is_postmaster(self, pid: str) -> bool:
-        """In a container, its postmaster.pid has the last of its ids."""
-        with suppress(OSError):
-            if os.path.samefile(self._data, f"/proc/{pid}/cwd"):
-                ids = _proc(f"{pid}/status").partition("NSpid:")[2].partition("\n")[0]
-                return ids.endswith(f"\t{read_postmaster(self._data).pid}")
-        return False
-
-
-def _proc(name: str) -> str:
-    return (read_text(f"/proc/{name}") or "").rstrip("\0 ")
