@@ -1,4 +1,4 @@
-"""Drills of several faults in a row, and of a leader that is sick but not dead.
+"""Drills of several faults in a row, and of a leader that is sick or busy but not dead.
 
 They are not in `faults.ALL`, so they run only when they are named. Each waits until the cluster is
 in the state that it is about, and records that as a step.
@@ -14,7 +14,7 @@ from functools import partial
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters.groups import api
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import members, selection
+from pgstead.drills.faults import members, overload, selection
 from pgstead.drills.faults.members import MemberFault
 from pgstead.drills.host import connect_as_superuser
 from pgstead.drills.ledger import Action, Work
@@ -199,6 +199,12 @@ def _long_query(round_: _Round) -> None:
     round_.kill_leader()
 
 
+def _overload(round_: _Round) -> None:
+    load = round_.inject(members.OVERLOAD, [round_.cluster.leader])
+    round_.setup.stop.pause(overload.LASTS)
+    round_.lift(load)
+
+
 @dataclass(frozen=True, slots=True)
 class Scenario:
     """Implements `drills.fault.Fault`. It `uses` a fault that not every platform can cause.
@@ -272,6 +278,13 @@ SCENARIOS: Mapping[str, Scenario] = {
             "readers hold up the replay on the standbys, and the leader dies",
             members.LONG_READER,
             _long_query,
+        ),
+        Scenario(
+            "overload",
+            "queries and logins overload the leader, which must keep its role",
+            members.OVERLOAD,
+            _overload,
+            expects="timeline_changes == 0",
         ),
     )
 }

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import cut, disk, freeze, machines, processes, selection
+from pgstead.drills.faults import cut, disk, freeze, machines, overload, processes, selection
 from pgstead.drills.faults.damage import Struck, beginning, strike
 from pgstead.drills.faults.hosts import strike_host
 from pgstead.drills.faults.repair import Continue
@@ -148,6 +148,7 @@ REPLICATION_CUT = MemberFault("replication-cut", _cut_replication, _NO_CUT, (FIL
 LARGE_PACKETS = MemberFault("large-packets-lost", _lose_large_packets, _NO_CUT, (FILTER,), 2)
 DISK_HANGS = MemberFault("disk-hangs", disk.hang, disk.cannot_hang, (DISK,), 2)
 LONG_READER = MemberFault("long-reader", _read_for_long, selection.no_database, (REPLAY,), 2)
+OVERLOAD = MemberFault("overload", overload.overload)
 POWER_OFF = MemberFault(
     "power-off",
     lambda cluster, member: machines.power_off(cluster, (member,)),
