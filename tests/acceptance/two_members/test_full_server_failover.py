@@ -12,7 +12,7 @@ from threading import Event
 import psycopg
 import pytest
 
-from support.members import eventually, members, power_off
+from support.members import eventually, members, power_off, session_of
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
@@ -47,6 +47,10 @@ def test_a_former_leader_is_rewound_after_a_failover(stack: Stack) -> None:
     servers, former = members(stack), stack.leader()
     (successor,) = servers.postgres.keys() - {former}
     sender = int(str(servers.one(former, "select pid from pg_stat_replication")))
+
+    def log() -> str:
+        return stack.run("logs", former, "patroni", "-n", "1000").stdout
+
     with kept_full(stack.dsn(), servers.postgres[successor].address) as refusals:
         eventually(lambda: any("slots are reserved" in one for one in refusals), 120)
         with servers.connection(former) as session:
@@ -57,11 +61,13 @@ def test_a_former_leader_is_rewound_after_a_failover(stack: Stack) -> None:
         with suppress(ProcessLookupError):
             os.kill(sender, signal.SIGKILL)
         eventually(lambda: not servers.one(successor, "select pg_is_in_recovery()"), 120)
-        stack.run("start", str(stack.file), former)
+        with session_of(stack) as opened:
+            opened.platform.start(former)
         streams = "select count(*) from pg_stat_replication where state = 'streaming'"
-        eventually(lambda: bool(servers.one(successor, streams)), 180)
+        eventually(lambda: bool(servers.one(successor, streams)), 180, seen=log)
         before = len(refusals)
         eventually(lambda: len(refusals) > before)
         assert "slots are reserved" in refusals[-1]
+    stack.becomes_whole()
     assert servers.one(former, "select to_regclass('never_sent')") is None
-    assert "pg_rewind exit code=0" in stack.run("logs", former, "patroni", "-n", "2000").stdout
+    assert "pg_rewind exit code=0" in log()
