@@ -16,7 +16,7 @@ from pgstead.reach.work import read_crash_recovery
 from pgstead.waiting import wait
 from support.backup_server import backup_server
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive]
+pytestmark = pytest.mark.real
 
 
 def test_a_recovery_in_single_user_mode_is_seen_until_it_has_ended(
