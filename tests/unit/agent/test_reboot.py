@@ -6,10 +6,11 @@ import json
 
 import pytest
 
+from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.daemon.keys import HOLD_KEY, SHUTDOWN_KEYS
 from pgstead.agent.failover.observation import EtcdView, etcd_view
-from pgstead.agent.handover.reboot import candidates, obstacle, shutdowns
+from pgstead.agent.handover.reboot import candidates, most_replayed, obstacle, shutdowns
 
 LEASE = 7
 
@@ -42,6 +43,11 @@ def test_a_standby_that_is_back_from_its_reboot_is_a_successor_again() -> None:
 
 def test_only_a_synchronous_standby_is_a_successor() -> None:
     assert candidates(view({"sync": stored({"leader": "a", "sync_standby": "c"})})) == ["c"]
+
+
+def test_the_standby_that_has_replayed_most_is_the_successor() -> None:
+    assert most_replayed(view({}), {"b": WalEnd(0, 1), "c": WalEnd(0, 2)}) == "c"
+    assert most_replayed(view({}), {}) == ""
 
 
 @pytest.mark.parametrize(

@@ -64,6 +64,11 @@ def candidates(view: EtcdView) -> list[str]:
     return [name for name in names if name not in leaving and view.may_lead(name)]
 
 
+def most_replayed(view: EtcdView, replayed: Mapping[str, WalEnd]) -> str:
+    """All standbys receive the leader's last WAL in a handover, so only their replay counts."""
+    return view.best_of(replayed, dict.fromkeys(replayed, 0))
+
+
 def obstacle(view: EtcdView) -> str:
     """Why the leader stops without a handover; empty if it hands over."""
     leader = view.members.get(view.leader)
@@ -128,10 +133,10 @@ class _Shutdown:
         def has_caught_up() -> bool:
             rows = session.rows(_REPLAYED)
             ends.update({name: WalEnd(0, int(end)) for name, end in rows if name in names})
-            return not ends or ends[view.best_of(ends)].position >= written
+            return not ends or ends[most_replayed(view, ends)].position >= written
 
         wait_until(has_caught_up, _CATCH_UP_SECONDS)
-        return view.best_of(ends)
+        return most_replayed(view, ends)
 
     def _hand_to(self, successor: str, view: EtcdView) -> None:
         request = {
