@@ -203,7 +203,7 @@ def test_the_clients_of_a_locked_table_leave_room_for_another_role(pooled: Poole
                 client = pooled.connect()
                 opened.callback(client.close)
                 client.pgconn.send_query(b"table orders")
-        eventually(lambda: pooled.admin(waiting) == [21 if shares else 24], 60)
+        eventually(lambda: pooled.admin(waiting) == [22 if shares else 25], 60)
         assert pooled.enters("till", "a-long-password")
     pooled.write()
     pooled.stack.up()
