@@ -81,7 +81,7 @@ def unsafe(settings: Settings) -> Iterator[Finding]:
 
 
 def grace(balancer: Balancer) -> int:
-    """Seconds for which a leader keeps its sessions while only its PostgreSQL answers.
+    """Seconds for which a leader keeps its sessions while only PostgreSQL's port is open.
 
     They count from the first failed check, and end before the shortest lease can. There are none if
     that check marks the leader down, or if the further checks take as long anyway.

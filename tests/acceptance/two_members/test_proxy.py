@@ -173,6 +173,16 @@ def test_a_leader_with_a_silent_api_stays_while_it_has_its_lease(stack: Stack) -
     stack.becomes_whole()
 
 
+def test_a_leader_that_answers_nothing_for_some_checks_keeps_its_sessions(stack: Stack) -> None:
+    leader, logged = stack.leader(), log_from_now(stack)
+    failed, down = f"primary_checks/{leader} failed", f"primary_checks/{leader} is DOWN"
+    with psycopg.connect(stack.dsn(), autocommit=True) as session:
+        with frozen(stack, leader):
+            eventually(lambda: logged().count(failed) >= 4 or down in logged(), DEADLINE)
+        session.execute("SELECT txid_current()")
+    assert down not in logged(), logged()
+
+
 def test_sessions_survive_reloads(stack: Stack) -> None:
     with psycopg.connect(stack.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE IF NOT EXISTS here (id int)")
@@ -231,9 +241,7 @@ def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack:
         for session in sessions:
             session.execute("SELECT 1")
         with frozen(stack, leader):
-            logged = log_from_now(stack)
             assert all(is_cut(session) for session in sessions)
-            assert KEPT not in logged()
     stack.becomes_whole()
     eventually(lambda: len(workers(stack)) == 1, DEADLINE)
 
