@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -99,7 +100,11 @@ def computing(stack: Stack, host: Host) -> Iterator[None]:
             sessions.callback(session.close)
             session.pgconn.send_query(endless)
         keys = ("pgstead-host", "etcdctl", "get", "--prefix", "/")
-        wait(lambda: '"busy"' in host.run(*keys).stdout, deadline=60, what="a report of load")
+        wait(
+            lambda: bool(re.search('"busy": [1-9]', host.run(*keys).stdout)),
+            deadline=60,
+            what="a report of load",
+        )
         yield
 
 
@@ -114,6 +119,7 @@ def filled(stack: Stack, host: Host, leaving: int = 0) -> Iterator[None]:
 
 
 def test_queries_and_logins_cause_no_failover(lab: Lab, stack: Stack) -> None:
+    began = time.time()
     with ExitStack() as small:
         for host in lab.hosts.values():
             small.enter_context(small_processor(host, 0.25))
@@ -122,6 +128,9 @@ def test_queries_and_logins_cause_no_failover(lab: Lab, stack: Stack) -> None:
     (report,) = json.loads(done.stdout)["rounds"]
     assert (report["promotions"], report["rows"]["lost"]["count"]) == ([], 0)
     assert report["heard"] == [], "an agent suspected the leader, or closed it to clients"
+    for host in lab.hosts.values():
+        words = ("journalctl", "--output=cat", "--unit=pgstead_*", f"--since=@{began:.0f}")
+        assert "backend primary has no server available" not in host.run(*words).stdout
 
 
 def test_a_query_that_exhausts_the_memory_causes_no_failover(lab: Lab, stack: Stack) -> None:

@@ -27,7 +27,7 @@ def parse(patroni: Mapping[str, KeyValue], own: Mapping[str, KeyValue]) -> Dcs:
     return Dcs(
         **vars(cluster),
         active_sentinel=own["acting"].value if "acting" in own else "",
-        leader_busy="busy" in failover_report(patroni, leader),
+        leader_busy=bool(failover_report(patroni, leader).get("busy")),
         resting="resting" in own,
         fenced={
             name.removeprefix(FENCED): note.value

@@ -31,12 +31,6 @@ def test_either_etcd_or_a_voter_keeps_it_open() -> None:
     assert gate(tenure({}), 500, followed=499, closed=101) == GATE_OPEN
 
 
-def test_a_voter_that_is_only_slow_keeps_it_open_for_longer_unless_it_was_deposed() -> None:
-    assert gate_state(tenure({}), 0, 106, 1, None, slow_limit=6) == GATE_OPEN
-    assert gate_state(tenure({}), 0, 107, 1, None, slow_limit=6) == GATE_HELD
-    assert gate_state(tenure({}, ENDED), 100, 100, 1, None, slow_limit=6) == GATE_SHUT
-
-
 def test_sessions_wait_before_they_end_even_after_a_long_stall_of_the_agent() -> None:
     assert gate(tenure({}), 160) == GATE_HELD
     assert gate(tenure({}), 161, closed=160) == GATE_HELD

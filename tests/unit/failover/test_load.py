@@ -51,7 +51,7 @@ def health(monkeypatch: pytest.MonkeyPatch) -> LeaderHealth:
     own = SimpleNamespace(member=member, received=100, advanced=100, steady=lambda now: now)
     works = SimpleNamespace(good_for=lambda now: now)
     made = LeaderHealth("192.0.2.1", own, works, stall=1, since=0)
-    made._peers["c"] = works
+    made._peers["c"], made.lease = works, 20
     made._answers.answered = made._connections.answered = True
     return made
 
@@ -78,6 +78,15 @@ def test_a_report_of_load_excuses_slowness_for_ten_seconds_or_until_it_is_taken_
     assert health.stalled_for(120) == 20
 
 
+def test_the_servers_own_word_counts_for_a_lease_unless_its_postmaster_stands_still(
+    health: LeaderHealth,
+) -> None:
+    health._connections.waiting, health._answers.crowded_at = 100, 115
+    assert (health.stalled_for(119), health.stalled_for(121)) == (0, 21)
+    health.hear_of_load({"busy": 0}, 119)
+    assert health.stalled_for(119) == 19
+
+
 def test_load_excuses_no_dead_host(health: LeaderHealth) -> None:
     health._answers.waiting = 100
     health.hear_of_load({"busy": 1.0}, 100)
@@ -88,3 +97,9 @@ def test_load_excuses_no_commit_that_waits_beside_prompt_answers(health: LeaderH
     health._commits.waiting = 100
     health.hear_of_load({"busy": 1.0}, 105)
     assert health.stalled_for(107) == 7
+
+
+def test_load_excuses_no_commit_that_waits_for_a_whole_lease(health: LeaderHealth) -> None:
+    health._commits.waiting = health._answers.waiting = 100
+    health.hear_of_load({"busy": 1.0}, 118)
+    assert (health.stalled_for(119), health.stalled_for(121)) == (0, 21)

@@ -55,23 +55,16 @@ class Tenure:
 
 
 def gate_state(
-    tenure: Tenure,
-    followed: float,
-    now: float,
-    limit: float,
-    closed: float | None,
-    *,
-    slow_limit: float = 0.0,
+    tenure: Tenure, followed: float, now: float, limit: float, closed: float | None
 ) -> str:
-    """`followed` is the time of the last question to which a voter said that it follows.
+    """`followed` is the last time at which a voter was known to follow.
 
     `closed` is since when the gate has not been open. Sessions end only after they have waited
-    for `limit`, since it may be this agent alone that has stalled. The `slow_limit` is for a
-    voter that is only slow: its kernel is heard, so it has not revoked this server.
+    for `limit`, since it may be this agent alone that has stalled.
     """
     if tenure.deposed:
         return GATE_SHUT
     age = now - (followed if tenure.doubted else max(followed, tenure.confirmed))
-    if age <= max(limit, slow_limit) or not tenure.is_exposed(now):
+    if age <= limit or not tenure.is_exposed(now):
         return GATE_OPEN
     return GATE_SHUT if closed is not None and now - closed > limit else GATE_HELD

@@ -19,12 +19,15 @@ from pgstead.agent.failover.probes import (
 
 
 class LeaderHealth:
-    """Starts its probes at once. `since` is when this agent began to listen to the leader."""
+    """Starts its probes at once. `since` is when this agent began to listen to the leader.
+
+    `lease` is Patroni's `ttl`.
+    """
 
     def __init__(
         self, address: str, own: OwnProbe, disk: DiskProbe, stall: float, since: float
     ) -> None:
-        self.address, self.since = address, since
+        self.address, self.since, self.lease = address, since, 0.0
         self._own, self._disk, self._stall = own, disk, stall
         self._sign_of_load: object = None
         self._busy_at = -math.inf
@@ -67,10 +70,21 @@ class LeaderHealth:
         the leader is busy, unless it answers other questions at once: then load is not the cause.
         """
         waited = self.commit_waits_for(now)
-        if now - self._busy_at < self._stall + BUSY_SECONDS:
+        if self._is_busy(now, waited):
             waited = min(waited, self._answers.prompt_for(now), self._connections.prompt_for(now))
         peers_work = max((peer.good_for(now) for peer in self._peers.values()), default=0.0)
         return min(waited, self._disk.good_for(now), peers_work)
+
+    def _is_busy(self, now: float, waited: float) -> bool:
+        """Its agent knows best, but may starve too. The server's own word counts for one lease.
+
+        No load explains a commit that waits for longer, with no WAL at all.
+        """
+        if min(self._commits.silence(now), now - self._own.advanced) > self.lease:
+            return False
+        takes_its_word = waited < self.lease and self._sign_of_load != 0
+        signs = (self._busy_at, self._answers.crowded_at if takes_its_word else -math.inf)
+        return now - max(signs) < self._stall + BUSY_SECONDS
 
     def ask_peers(
         self, member: LocalMember, addresses: Collection[str], login: dict[str, str], now: float

@@ -18,7 +18,7 @@ COMMIT_SECONDS = 5.0
 BUSY_SECONDS = 9.0
 """How much longer than `stall` one sign of load counts. A starved agent gives few of them."""
 
-_MANY_RUNNING, _MANY_PAGE_INS = 8, 100
+MANY_RUNNING, _MANY_PAGE_INS = 8, 100
 """Processes that want a processor, and pages that were read back into memory since the last sample.
 
 They need not prove overload, since they only explain a leader that the standbys find slow.
@@ -75,6 +75,8 @@ class LoadGauge:
         )
         running = sum(child.running for child in children.values())
         has_login_queue = postmaster.running and before.running
-        lacks_processors = (running >= _MANY_RUNNING or has_login_queue) and not disk_hangs
-        works = now - self._worked_at < _POSTMASTER_SECONDS
-        return works and (lacks_processors or page_ins >= _MANY_PAGE_INS)
+        lacks_processors = (running >= MANY_RUNNING or has_login_queue) and not disk_hangs
+        return not self.stands_still(now) and (lacks_processors or page_ins >= _MANY_PAGE_INS)
+
+    def stands_still(self, now: float) -> bool:
+        return now - self._worked_at >= _POSTMASTER_SECONDS

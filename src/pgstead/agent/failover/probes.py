@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import math
+import select
 import socket
 import struct
 import threading
@@ -16,7 +17,7 @@ from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.web import web_request
-from pgstead.agent.failover.load import LoadGauge, read_process
+from pgstead.agent.failover.load import BUSY_SECONDS, MANY_RUNNING, LoadGauge, read_process
 from pgstead.agent.failover.observation import OwnServer
 from pgstead.agent.failover.probe_session import ProbeSession
 from pgstead.agent.failover.room import Room, read_room
@@ -37,6 +38,9 @@ WHERE NOT pg_is_in_recovery() AND backend_type = 'client backend'
     OR lower(wait_event) IN ('syncrep', 'bufferio', 'walwrite', 'walinsert'))
 LIMIT 1"""
 
+_RUNNING_QUERIES = """
+SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE state = 'active' AND wait_event IS NULL"""
+
 TRIAL_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 """The least that makes a commit wait for the disk and for a standby."""
 
@@ -48,7 +52,8 @@ _LARGE_PAUSE = 2.5
 _GSS_REQUEST = struct.pack(">II", 8, 80877104)
 """PostgreSQL answers it before any login, and logs nothing if the client then leaves."""
 
-_UNACCEPTED_SECONDS = 5.0
+_UNACCEPTED_SECONDS, _MOST_PENDING = 5.0, 5
+"""A connection may have been lost, so another is tried; but a late answer counts too."""
 
 _LONGEST_BACKOFF = 60.0
 """Seconds; PostgreSQL's `wal_receiver_timeout` then starts a new stream."""
@@ -112,14 +117,20 @@ class Probe(threading.Thread):
 
 
 class LeaderProbe(Probe):
-    """Finds a silent leader. One whose server is down while its Patroni runs is left to Patroni."""
+    """Finds a silent leader. One whose server is down while its Patroni runs is left to Patroni.
 
-    _was_open = _was_refused = False
+    `crowded_at` is when a slow leader last said that many queries want a processor.
+    """
 
-    def _ask(self, session: ProbeSession, asked: float) -> None:  # noqa: ARG002
+    crowded_at, _was_open, _was_refused = -math.inf, False, False
+
+    def _ask(self, session: ProbeSession, asked: float) -> None:
         self._was_open = session.is_open
         try:
-            session.rows("SELECT")
+            if self.prompt_for(asked) > BUSY_SECONDS:
+                session.rows("SELECT")
+            elif int(session.rows(_RUNNING_QUERIES)[0][0]) > MANY_RUNNING:
+                self.crowded_at = time.monotonic()
         except SqlError as error:
             self._was_refused = bool(SERVERS_WORDS.search(str(error)))
             raise
@@ -182,17 +193,23 @@ class ConnectionProbe(Probe):
 
     def _ask(self, session: ProbeSession, asked: float) -> None:  # noqa: ARG002
         place = (str(self.address), self.member.port)
+        pending: list[socket.socket] = []
         while not self.ended:
             try:
-                with socket.create_connection(place, timeout=1) as connection:
-                    connection.settimeout(_UNACCEPTED_SECONDS)
-                    connection.sendall(_GSS_REQUEST)
-                    connection.recv(1)
+                pending.append(socket.create_connection(place, timeout=1))
+                pending[-1].sendall(_GSS_REQUEST)
             except socket.timeout:
-                continue
-            except OSError:
                 pass
-            return
+            except OSError:
+                break
+            if select.select(pending, [], [], _UNACCEPTED_SECONDS if pending else 0)[0]:
+                break
+            if len(pending) > _MOST_PENDING:
+                pending.pop(0).close()
+        for connection in pending:
+            with suppress(OSError), connection:
+                connection.setblocking(False)
+                connection.recv(1)  # with unread data, the server would log a reset
 
 
 class PeerProbe(Probe):
@@ -339,11 +356,11 @@ class DiskProbe(threading.Thread):
 class LoadProbe(threading.Thread):
     """Samples the processes of the own server while it is a primary, until it is `ended`.
 
-    `busy_at` is when it last found load. It announces each such time, and None after two samples
-    without.
+    It announces the time of each sample with load, and None after two without. It announces 0 for
+    a postmaster that stands still.
     """
 
-    busy_at, ended = -math.inf, False
+    ended = False
 
     def __init__(
         self, own: OwnProbe, disk: DiskProbe, announce: Callable[[float | None], None]
@@ -354,15 +371,15 @@ class LoadProbe(threading.Thread):
     def run(self) -> None:
         server, gauge, is_busy = ServerProcesses(self._own.member.data), LoadGauge(), False
         while not self.ended:
-            was_busy, is_busy = is_busy, False
+            was_busy, is_busy, is_stuck = is_busy, False, False
             if self._own.server.primary:
                 children = {pid: read_process(pid) for pid in server.children()}
                 postmaster, now = read_process(server.postmaster), time.monotonic()
                 hangs = bool(self._disk.trouble(now, SLOW_DISK_SECONDS))
                 is_busy = gauge.is_busy(postmaster, children, now, disk_hangs=hangs)
-            if is_busy:
-                self.busy_at = time.monotonic()
-                self._announce(round(time.time(), 1))
+                is_stuck = gauge.stands_still(now)
+            if is_busy or is_stuck:
+                self._announce(0 if is_stuck else round(time.time(), 1))
             elif not was_busy:
                 self._announce(None)
             time.sleep(2.0)

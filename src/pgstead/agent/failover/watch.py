@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -30,7 +29,7 @@ from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.leader_health import LeaderHealth
 from pgstead.agent.failover.leader_key import give_leader_key
-from pgstead.agent.failover.load import BUSY_SECONDS, COMMIT_SECONDS
+from pgstead.agent.failover.load import COMMIT_SECONDS
 from pgstead.agent.failover.observation import (
     REVOKED,
     SUSPECTS,
@@ -73,13 +72,10 @@ and without fencing."""
 class Gatekeeper(threading.Thread):
     """Keeps the gate of a primary, in a thread of its own: etcd may be slow to fail."""
 
-    def __init__(
-        self, agent: Agent, own: OwnProbe, load: LoadProbe, packets: PacketFilter, stall: float
-    ) -> None:
+    def __init__(self, agent: Agent, own: OwnProbe, packets: PacketFilter, stall: float) -> None:
         super().__init__(daemon=True)
         self.tenure, self.ended = Tenure(), False
         self._agent, self._own, self._packets, self._stall = agent, own, packets, stall
-        self._load = load
         self._followers: dict[str, FollowerProbe] = {}
         self._doubt = threading.Event()
 
@@ -88,16 +84,12 @@ class Gatekeeper(threading.Thread):
         return max((probe.followed for probe in list(self._followers.values())), default=0.0)
 
     def out_of_touch(self, now: float) -> float:
-        """Seconds since any voter that follows, or its kernel, was last heard."""
+        """Seconds since any voter that follows, or its kernel, was last heard.
+
+        A voter that revokes this server drops its packets, so a slow answer is no reason to doubt.
+        """
         followers = list(self._followers.values())
         return min([now - self.followed, *(probe.out_of_touch(now) for probe in followers)])
-
-    def _slow_limit(self, now: float, limit: float) -> float:
-        """For how long the standbys leave a leader alone whose kernel they hear."""
-        if now - self.followed <= limit or self.out_of_touch(now) > limit:
-            return 0.0
-        is_busy = now - self._load.busy_at < self._stall + BUSY_SECONDS
-        return math.inf if is_busy else self._stall + COMMIT_SECONDS
 
     def have_all_followed(self, since: float) -> bool:
         return all(probe.followed > since for probe in self._followers.values())
@@ -123,11 +115,9 @@ class Gatekeeper(threading.Thread):
             if not self._own.server.primary:
                 self.tenure = Tenure()
             # A little longer than the standbys wait, so that holding never makes them suspect.
-            now, limit = time.monotonic(), 1.2 * self._stall
-            slow_limit = self._slow_limit(now, limit)
-            state = gate_state(
-                self.tenure, self.followed, now, limit, closed, slow_limit=slow_limit
-            )
+            now = time.monotonic()
+            followed = now - self.out_of_touch(now)
+            state = gate_state(self.tenure, followed, now, 1.2 * self._stall, closed)
             closed = None if state == GATE_OPEN else closed or now
             if state != self._packets.gate:
                 with suppress(OSError):  # the task reports a packet filter that fails
@@ -181,7 +171,7 @@ class FailoverWatch:
         self._own, self._disk = OwnProbe(self._member, None, stall / 5), DiskProbe(self._member)
         report = agent.for_task("load").report  # this must not hide a watch that is stuck
         self._load = LoadProbe(self._own, self._disk, lambda at: report("failover", busy=at))
-        self._gate = Gatekeeper(agent, self._own, self._load, self._packets, stall)
+        self._gate = Gatekeeper(agent, self._own, self._packets, stall)
         self._leader: LeaderHealth | None = None
         self._ages = FailoverAges()
         self._promise, self._promised = _kept_promise(agent), float("-inf")
@@ -348,6 +338,7 @@ class FailoverWatch:
                 self._leader = LeaderHealth(address, self._own, self._disk, self._stall, asked)
         if self._leader is not None:
             self._leader.hear_of_load(failover_report(view.keys, view.leader), asked)
+            self._leader.lease = view.cluster.ttl
             peers = [view.addresses[member.name] for member in view.standbys if member.name != me]
             self._leader.ask_peers(self._member, peers, self._replicator, asked)
         if address and view.cluster.leader and asked >= self._check_lease_at:

@@ -1,20 +1,18 @@
 -- Managed by pgstead: what is changed here is put back.
 -- HAProxy checks a member by asking its Patroni, which may be slow or restart while PostgreSQL is
--- well. So while the leader's Patroni gives no answer and its PostgreSQL does, failed checks do not
--- count: for GRACE seconds, and for as long as its agent proves that it has the leader's lease
+-- well. So while the leader's Patroni gives no answer and PostgreSQL's port is open, failed checks do
+-- not count: for GRACE seconds, and for as long as an agent proves that it has the leader's lease
 -- (lease_task.py). They always count if Patroni says that it does not lead.
 
 local BACKEND = "primary_checks"
 local GRACE = 13 -- seconds from the first failed check; they end before the lease can
-local ANSWER = 2 -- seconds for PostgreSQL
+local ANSWER = 2 -- seconds for a connection to PostgreSQL
 
 -- Results of a check (management guide, 9.1, "check_status").
 local LEADS, DOES_NOT_LEAD = "L7OK", "L7STS"
 local NO_ANSWER = {
   SOCKERR = true, L4TOUT = true, L4CON = true, L6TOUT = true, L6RSP = true, L7TOUT = true, L7RSP = true
 }
-
-local SSL_REQUEST = string.pack(">I4I4", 8, 80877103) -- PostgreSQL answers it before any login
 
 local function now()
   local time = core.now()
@@ -27,14 +25,15 @@ local function state(server)
   return stats.status, (stats.check_status or ""):match("%w+$")
 end
 
--- An open port proves nothing: the kernel of a frozen host accepts connections too.
-local function postgres_answers(server)
+-- A busy server may answer as late as a frozen one. Ending its sessions would help nobody before
+-- another member leads, so it is enough that its kernel accepts a connection.
+local function is_listening(server)
   local host, port = server:get_addr():match("^(.*):(%d+)$")
   local socket = core.tcp()
   socket:settimeout(ANSWER)
-  local answer = socket:connect(host, tonumber(port)) and socket:send(SSL_REQUEST) and socket:receive(1)
+  local connected = socket:connect(host, tonumber(port))
   socket:close()
-  return answer
+  return connected
 end
 
 -- By the server's name: when its grace ends, and the server if a failed check was taken back.
@@ -56,10 +55,10 @@ end
 
 local function keep(name, server)
   grace_ends[name] = grace_ends[name] or now() + GRACE
-  if may_stay(name) and postgres_answers(server) and needs_keeping(name, state(server)) then
+  if may_stay(name) and is_listening(server) and needs_keeping(name, state(server)) then
     server:check_force_up()
     if not kept[name] then
-      core.Warning("keeping the sessions of " .. name .. ": its Patroni does not answer, but its PostgreSQL does")
+      core.Warning("keeping the sessions of " .. name .. ": its Patroni does not answer, but its PostgreSQL listens")
     end
     kept[name] = server
   end
