@@ -19,7 +19,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.engine.state import lock
-from pgstead.errors import NotReady, Refused
+from pgstead.errors import ClientError, NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
 from pgstead.operations import agents, etcd_recreation
@@ -41,7 +41,7 @@ from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import about_sharing, store
 from pgstead.operations.tuning import after_resizing
 from pgstead.platforms.base import ReservesAddresses
-from pgstead.waiting import wait
+from pgstead.waiting import AGAIN, wait
 
 ROUNDS = 3
 """How often to plan and apply: what was down can be checked only after its repair."""
@@ -208,6 +208,9 @@ def _carried_out(
         try:
             rounds = partial(_rounds, session, made, asking, first=first, recreate=recreate)
             changed = run_recorded(session, "up", rounds)
+        except ClientError as error:  # such as a failover in the middle of a step
+            error.hint = error.hint or AGAIN
+            raise
         finally:
             asking.warn(tuple(session.drain_warnings))
             session.drain_warnings.clear()
