@@ -195,6 +195,7 @@ def test_only_unreadable_records_are_discarded_and_only_after_a_yes(file: Path) 
 
 def test_the_docs_say_of_every_kind_what_it_blocks_and_what_discarding_it_leaves() -> None:
     page = (Path(__file__).parents[3] / "docs/state.md").read_text()
+    page = page.partition("## Unfinished work")[2]
     rows = [line.split("|")[1] for line in page.splitlines() if line.startswith("| `")]
     assert [name for name in KINDS if sum(f"`{name}`" in row for row in rows) != 2] == []
 
