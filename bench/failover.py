@@ -28,6 +28,7 @@ import yaml
 from measures import ROOT, Measure, keep, note, ratio, seconds, show
 from quickstart import PGSTEAD
 
+from pgstead.agent.failover.load import COMMIT_SECONDS
 from pgstead.errors import PgsteadError
 
 sys.path.append(str(ROOT / "tests"))
@@ -163,9 +164,12 @@ def outages(cluster: Cluster, fault: str, rounds: int, page: str = "failover") -
         "rounds in which no agent deposed the leader": len(done) - deposed,
         f"rows lost of {series['acknowledged']}": series["lost"] or 0,
     }
+    slow = COMMIT_SECONDS if fault.endswith("frozen") else 0  # its kernel answers
     return [
-        Measure(f"{fault}: write outage", tuple(one["write_outage"] for one in done), "s", MEDIAN),
-        Measure(f"{fault}: write outage, p95", (series["write_outage"]["p95"],), "s", P95),
+        Measure(
+            f"{fault}: write outage", tuple(one["write_outage"] for one in done), "s", MEDIAN + slow
+        ),
+        Measure(f"{fault}: write outage, p95", (series["write_outage"]["p95"],), "s", P95 + slow),
         *(Measure(f"{fault}: of {name}", tuple(each)) for name, each in clients.items()),
         *([Measure(f"{fault}: the old leader answers reads for", reads)] if reads else []),
         Measure(f"{fault}: stale reads", (series["stale_reads"] or 0,), ""),
