@@ -12,8 +12,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from pgstead.drills.agents import DrilledAgents
+from pgstead.drills.cluster import scope_of
 from pgstead.waiting import wait
-from support.agent_steps.commands import await_ready
 from support.agent_steps.drills import packet_rule
 from support.hosts.fixtures import hosts
 from support.hosts.lab import THREE, Host, Lab
@@ -58,9 +59,12 @@ def lab(cluster: Cluster) -> Lab:
 
 @pytest.fixture
 def stack(cluster: Cluster) -> Stack:
-    cluster[1].becomes_whole(300)
-    await_ready(cluster[1])
-    return cluster[1]
+    """As before a drill's round, the agents forget earlier failovers: they allow only three."""
+    _, stack = cluster
+    stack.becomes_whole(300)
+    groups = members(stack).groups
+    DrilledAgents(groups, scope_of(groups)).prepare(time.sleep)
+    return stack
 
 
 def agents_log(lab: Lab, since: float) -> str:
