@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, PRESENCE_KEYS
+from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, HELD_KEYS, HOLD_KEY, PRESENCE_KEYS
 from pgstead.agent.failover.observation import takeover_problems
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.groups import Groups, PatroniScope
@@ -58,10 +58,14 @@ class AgentEvent:
 
 @dataclass(frozen=True, slots=True)
 class Reports:
-    """What etcd has of a cluster's agents: those that run, by machine, and events."""
+    """What etcd has of a cluster's agents: those that run, by machine, and events.
+
+    No command holds the machines that are `unheld`.
+    """
 
     running: Mapping[str, AgentStatus]
     events: tuple[AgentEvent, ...]
+    unheld: frozenset[str] = frozenset()
 
 
 def tasks_of(machine: Machine) -> tuple[str, ...]:
@@ -117,7 +121,9 @@ def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
         if (presence := keys.get(PRESENCE_KEYS + member.name)) is not None:
             running[machine] = status_from(presence)
         events += events_from(keys.get(EVENT_KEYS + member.name, ""), machine)
-    return Reports(running, tuple(events))
+    held = " ".join(keys[key] for key in keys if key.startswith(HELD_KEYS)).split()
+    unheld = frozenset(() if HOLD_KEY in keys else scope.members).difference(held)
+    return Reports(running, tuple(events), unheld)
 
 
 def status_from(presence: str) -> AgentStatus:

@@ -52,10 +52,14 @@ GUARD_OFFER = (
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """The agents that `up` has set up, by machine, and their events, the oldest first."""
+    """The agents that `up` has set up, by machine, and their events, the oldest first.
+
+    Of the machines that are `unheld`, etcd shows that no command works on them.
+    """
 
     agents: Mapping[str, AgentStatus] = field(default_factory=dict)
     events: tuple[AgentEvent, ...] = ()
+    unheld: frozenset[str] = frozenset()
 
     def missing(self, among: Collection[str]) -> list[str]:
         """Those of these machines whose agent does not run."""
@@ -70,6 +74,7 @@ def look(session: Session) -> Seen:
     groups = session.live_groups
     found: dict[str, AgentStatus] = {}
     events: list[AgentEvent] = []
+    unheld: set[str] = set()
     for scope in groups.patroni.values():
         if names := [name for name in scope.members if has_agent(recorded, name)]:
             said = agents.reports(agents.etcd_of(groups, scope), scope)
@@ -77,6 +82,7 @@ def look(session: Session) -> Seen:
             unknown = AgentStatus(None, reason="etcd does not answer")
             found |= {name: said.running.get(name, absent) if said else unknown for name in names}
             events += said.events if said else ()
+            unheld.update(said.unheld if said and _may_fail_over(session) else ())
     for name in groups.standalone:
         if has_agent(recorded, name):
             found[name] = AgentStatus(None)
@@ -85,7 +91,7 @@ def look(session: Session) -> Seen:
                 if found[name].running is not None:
                     own = session.platform.reach(name).read(f"{NOTES}/events")
                     events += agents.events_from(own or "", name)
-    return Seen(found, tuple(sorted(events, key=lambda one: one.at)))
+    return Seen(found, tuple(sorted(events, key=lambda one: one.at)), frozenset(unheld))
 
 
 def _standalone(session: Session, known: Recorded) -> AgentStatus:
@@ -129,12 +135,12 @@ def await_reports(session: Session, plan: Plan) -> None:
 def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
     """The status with its agents, their problems, and their `last` events.
 
-    An agent is no problem of its own on a member that is down, or while a command has the lock.
+    An agent is no problem of its own on a member that is down, or that a command may work on.
     """
     healthy = {one.machine for one in status.members if one.healthy}
-    judged = (
-        healthy if any(_problems(session, seen, healthy, {})) and session.is_unlocked else set()
-    )
+    judged: set[str] = set()
+    if session.held is None and any(_problems(session, seen, healthy, {})):
+        judged = healthy if session.is_unlocked else healthy & seen.unheld
     causes = {
         name: Question(partial(services.down_on, session.platform, session.machine(name), [AGENT]))
         for name in seen.missing(judged)
