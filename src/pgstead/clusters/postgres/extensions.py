@@ -22,6 +22,7 @@ from pgstead.clusters.postgres.provider import (
     connected,
     is_following,
     targets,
+    through_failovers,
 )
 from pgstead.engine.resource import (
     Attribute,
@@ -151,7 +152,8 @@ class ExtensionsProvider(PrimaryProvider):
         names = [name for name in _wanted(target) if name in changed]
         if names:  # one step for all: each step stores the state, which grows with the databases
             title = f"extensions of database{'s' if names[1:] else ''} {some(names)}"
-            yield Step(title, partial(self._extend, target, set(names)))
+            extend_all = partial(self._extend, target, set(names))
+            yield Step(title, partial(through_failovers, target, extend_all))
         for slot in _slots(target):
             if slots.key(slot.name) in changed:
                 yield Step(f"replication slot {slot.name}", partial(self._slot, target, slot))

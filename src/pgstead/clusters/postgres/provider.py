@@ -63,6 +63,9 @@ LOGIN_FILES = ("/patroni.yml", "/pg_hba.conf")
 CHANGE_SECONDS = 15
 """For a connection that changes something: a busy server must not fail the step."""
 
+FAILOVERS = 3
+"""How often a step begins again on a new primary."""
+
 
 @dataclass(frozen=True, slots=True)
 class Target:
@@ -207,7 +210,11 @@ class PostgresProvider(ClusterProvider):
 
     def observe_changed(self, resource: Resource, changed: Collection[str]) -> Observed:
         """Implements `engine.apply.ObservesChanges`: it logs in to the affected databases only."""
-        return self._observe(resource.address, changed)
+        observed, target = self._observe(resource.address, changed), self.targets[resource.address]
+        if isinstance(observed, Unknown) and target.scope and not is_following(target):
+            wait_primary(target)  # it may be failing over
+            return self._observe(resource.address, changed)
+        return observed
 
     def _observe(self, address: str, changed: Collection[str] | None = None) -> Observed:
         target = self.targets.get(address)
@@ -344,7 +351,10 @@ class PostgresProvider(ClusterProvider):
             title = f"let role {role.name} log in again, through the server's local socket"
             yield Step(title, partial(self._regain, target))
         if any(not content.is_by_hand(key) for key in changed) and not is_following(target):
-            yield Step("roles and databases", partial(self._converge, target, changed))
+            # What a first attempt has done may hide from the next which databases are affected.
+            first = partial(self._converge, target, changed)
+            again = partial(self._converge, target, changed, everywhere=True)
+            yield Step("roles and databases", partial(through_failovers, target, first, again))
         waits: PatroniScope | None = None
         for machine in target.servers:
             prefix = content.guc_key(machine, "")
@@ -380,7 +390,9 @@ class PostgresProvider(ClusterProvider):
             error=lambda: str(shut_out(target, self.previous) or ""),
         )
 
-    def _converge(self, target: Target, changed: Collection[str] | None = None) -> None:
+    def _converge(
+        self, target: Target, changed: Collection[str] | None = None, *, everywhere: bool = False
+    ) -> None:
         """Apply the `changed` keys; None is everything, for a new cluster.
 
         That has no standby yet that could confirm a commit.
@@ -394,7 +406,9 @@ class PostgresProvider(ClusterProvider):
             before = grants.affected(server, access, changed or ())
             grants.release(server, access, inside)
             content.converge(server, access)
-            only = None if changed is None else before | grants.affected(server, access, changed)
+            only = None
+            if changed is not None and not everywhere:
+                only = before | grants.affected(server, access, changed)
             grants.converge(server, access, inside, self._values(target), only=only)
             if access.counts_statements:
                 content.count_statements(server)
@@ -507,6 +521,21 @@ def changing(
 ) -> AbstractContextManager[PostgresClient]:
     """A connection to one of the primary's databases, to change something there."""
     return connected(target, wait_primary(target), previous, CHANGE_SECONDS, database=database)
+
+
+def through_failovers(
+    target: Target, work: Callable[[], None], again: Callable[[], None] | None = None
+) -> None:
+    """Do work on the primary; if that fails over meanwhile, do it `again` on the next one."""
+    for _ in range(FAILOVERS if target.scope else 0):
+        primary = wait_primary(target)
+        try:
+            return work()
+        except ClientError:
+            if find_primary(target) == primary:
+                raise
+        work = again or work
+    return work()
 
 
 class NotInEffect(NotReady):
