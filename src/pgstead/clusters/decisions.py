@@ -39,19 +39,16 @@ def decided(
 ) -> Generator[Step, None, D]:
     """Steps until there is something else to do than to wait; gives that decision.
 
-    Waiting is a step of its own, so that users see what is waited for.
+    Waiting is a step of its own, so that users see what is waited for. A repair may run beside
+    it, so the decision is made again afterwards.
     Raises `Refused` if the decision is to refuse, `NotReady` when the deadline passes.
     """
-    decision = decide()
-    if decision.do == "wait":
-        found: list[D] = []
-        yield Step(
-            f"wait for {what}: {decision.reason}",
-            lambda: found.append(
-                wait_until_decided(decide, what=what, deadline=deadline, progress=progress)
-            ),
-        )
-        decision = found[0]
+
+    def await_decision() -> None:
+        wait_until_decided(decide, what=what, deadline=deadline, progress=progress)
+
+    while (decision := decide()).do == "wait":
+        yield Step(f"wait for {what}: {decision.reason}", await_decision, is_long=True)
     if decision.do == "refuse":
         raise Refused(f"{what}: {decision.reason}", hint=hint)
     return decision

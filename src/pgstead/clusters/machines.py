@@ -224,7 +224,7 @@ class MachineProvider:
 
         if decide().do is Do.WAIT:
             what = f"the stack's clusters before {name} is disturbed"
-            yield Step(f"wait for {what}", partial(_wait, self.groups, decide, what))
+            yield Step(f"wait for {what}", partial(_wait, self.groups, decide, what), is_long=True)
 
 
 def _answering(machine: Machine, server: StandaloneServer, folder: DataFolder | None) -> Steps:

@@ -116,8 +116,8 @@ class Step:
 
     `holds` are the machines that agents and alerts leave alone meanwhile, or the `WHOLE_CLUSTER`.
     None leaves that to whoever takes the step: an apply holds the machine that it changes.
-    A step that `is_long` lasts as long as a copy and writes nothing to the state, so the state's
-    lock is free for repairs meanwhile.
+    A step that `is_long` waits for a copy or for health, and writes nothing to the state. The
+    state's lock is free for repairs meanwhile, so what the step has seen may be out of date.
     """
 
     title: str

@@ -27,6 +27,7 @@ from pgstead.clusters.patroni.succession import (
     is_held_for_recovery,
     read_succession,
 )
+from pgstead.engine.state.lock import refusal
 from pgstead.errors import ClientError, NotReady, Refused, SpecError
 from pgstead.membership import PatroniMember
 from pgstead.operations.alerts import note_accepted_loss
@@ -90,10 +91,12 @@ def failover(
     """Promote `to`, or the standby with most WAL; None if the user declined.
 
     Raises `Refused` while a primary runs, or if commits may be lost and that is not accepted.
+    Beside most other commands it needs no lock, unless it has to restore a member.
     """
     with open_session(file, command="failover") as session:
         session.use_running()
         if session.journal.replaying.exists():
+            _must_have_lock(session)
             with session.holds.during("failover"):
                 finish_restore(session, say)
         groups = session.groups_with_reach
@@ -115,15 +118,19 @@ def failover(
         if plan.at_risk and not accept_loss:
             hint = f"{_UNCHANGED}; bring the missing members back, or add --accept-loss"
             raise Refused(f"promoting {plan.candidate} may lose acknowledged commits", hint=hint)
+        archive = archives.furthest if plan.replay else None
+        if archive and not archive.continues(seen.reports[plan.candidate].end):
+            _must_have_lock(session)
         if not accept(plan):
             return None
+        session.must_run_beside("failover")
         session.holds.hold_agents("failover")
         began = time.monotonic()
         candidate = next(member for member in members if member.name == plan.candidate)
-        if plan.replay and archives.furthest:
+        if archive:
             own = _hand_over(session, scope, of_members, RECOVERY).reports[plan.candidate].end
             machine = scope.machine_of(plan.candidate) or plan.candidate
-            replay_archive(session, scope, machine, own, archives.furthest, say=say)
+            replay_archive(session, scope, machine, own, archive, say=say)
             of_members = plan_failover(read_succession(groups, scope), plan.candidate)
         _reserve_timelines(session, scope, seen, archives)
 
@@ -140,6 +147,13 @@ def failover(
         if not (is_promoted or (accept_loss and promote(without_proof=True, seconds=DEADLINE))):
             raise _not_promoted(file, plan.candidate)
         return FailedOver(plan, time.monotonic() - began)
+
+
+def _must_have_lock(session: Session) -> None:
+    if session.held is None:
+        error = refusal(session.state)
+        error.hint = f"this failover restores a member, which needs the lock: {error.hint}"
+        raise error
 
 
 def lead_again(session: Session, scope: PatroniScope, lost: Collection[str] = ()) -> bool:

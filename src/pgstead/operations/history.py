@@ -97,7 +97,7 @@ def run_steps(
             session.holds.hold(command, resource, holds if step.holds is None else step.holds)
             say(step.title)
             number = journal.step_started(resource, step.title)
-            with session.unlocked() if step.is_long else nullcontext(), working(step.title):
+            with session.unlocked_if_long() if step.is_long else nullcontext(), working(step.title):
                 step.run()
             journal.step_ended(number)
         return (resource,)

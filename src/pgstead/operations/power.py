@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -94,7 +94,7 @@ def _stoppable(work: Callable[[], None], names: tuple[str, ...], tell: Tell) -> 
 def started(session: Session, names: tuple[str, ...]) -> None:
     """Start machines, etcd first, and wait as `start` does."""
     _in_order(session.platform.start, _layers(session, names))
-    with session.unlocked() if session.long_commands else nullcontext():  # one may be a copy
+    with session.unlocked_if_long():
         await_serving(session, names)
 
 

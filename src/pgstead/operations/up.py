@@ -19,7 +19,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.engine.state import lock
-from pgstead.errors import ClientError, NotReady, Refused
+from pgstead.errors import ClientError, NotReady, Refused, Unreachable
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
 from pgstead.operations import agents, etcd_recreation
@@ -199,7 +199,7 @@ def _carried_out(
         session.holds.hold_agents("up")
     elif any(change.phase is Phase.REPAIR for change in made.pending):
         session.closing.enter_context(session.holds.until_led("up"))
-    before = session.platform.kept()
+    before = _kept(session, asking)
     session.materials.mark_tried(passwords(session.machines))
     for cluster in made.renewed:
         session.state.record(with_token(cluster))
@@ -218,15 +218,25 @@ def _carried_out(
         # No step of the plan checks the health of what was started again.
         is_repair = new_etcd or any(change.phase is Phase.REPAIR for change in made.pending)
         if is_repair and session.platform.has_servers:
-            with session.unlocked():  # a member may have hours of WAL to replay
+            with session.unlocked_if_long():  # a member may have hours of WAL to replay
                 await_serving(session, _in_sight(session, made))
         await_logins(session.live_groups, session.materials.server_passwords)
         ready = time.monotonic() - began
         written = first.wait() if first else None
         agents.await_reports(session, made)
-    aside = tuple(place for place in session.platform.kept() if place not in before)
+    after = None if before is None else _kept(session, asking)
+    aside = tuple(place for place in after or () if place not in (before or ()))
     done = _result(session, made, changed)
     return replace(done, first_write_seconds=written, ready_seconds=ready, put_aside=aside)
+
+
+def _kept(session: Session, asking: Asking) -> tuple[Path, ...] | None:
+    """The places of old data; None while a host is down, such as that of a former leader."""
+    try:
+        return session.platform.kept()
+    except Unreachable as error:
+        asking.warn((f"old data that this run may keep is not listed: {error.message}",))
+        return None
 
 
 def _creates_cluster(change: Change) -> bool:
@@ -319,7 +329,7 @@ def _rounds(
                 leaders=lambda: planning.leaders(session),
                 hold=partial(session.holds.hold, "up"),
                 locked=session.locked,
-                unlocked=session.unlocked,
+                unlocked=session.unlocked_if_long,
             )
             count_leaving(session.live_groups, made)
             with etcd_recreation.restarts_afterwards(session, made):
@@ -365,7 +375,7 @@ def _look_again(session: Session) -> Plan:
         unseen = _unseen(session, seen[-1])
         return "; ".join(f"{c.address}: {reason}" for c in unseen for reason in c.reasons)
 
-    with suppress(NotReady):
+    with session.unlocked_if_long(), suppress(NotReady):
         wait(
             look,
             deadline=ANSWERS,

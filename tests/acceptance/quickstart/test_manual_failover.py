@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from pgstead.agent.patroni.discarded_wal import discarded_wal_folder
+from pgstead.engine.state.lock import lock
 from support.members import eventually, members, session_of
 from support.processes import suspended, those
 from support.stack import Stack
@@ -45,7 +46,11 @@ def test_a_loss_must_be_accepted_and_the_discarded_wal_is_kept(stack: Stack) -> 
         assert "--accept-loss" in refused.stderr
         assert servers.one(lagging, "SELECT pg_is_in_recovery()")
 
-        assert stack.json("failover", file, "--yes", "--accept-loss")["to"] == lagging
+        with lock(session.state, "promote"):
+            refused = stack.run("failover", file, "--yes", "--accept-loss", code=1)
+            assert "`promote` may be stopping or choosing the leader" in refused.stderr
+        with lock(session.state, "up"):
+            assert stack.json("failover", file, "--yes", "--accept-loss")["to"] == lagging
         assert not servers.one(lagging, "SELECT pg_is_in_recovery()")
         assert "postgres-" in str(servers.setting(lagging, "synchronous_standby_names"))
         for name in (ahead, leader):

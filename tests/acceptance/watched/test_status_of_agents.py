@@ -14,7 +14,6 @@ from pgstead.agent.daemon.keys import HELD_KEYS, HOLD_KEY
 from pgstead.clusters import agents
 from pgstead.clusters.groups import group
 from pgstead.operations import power
-from pgstead.operations.session import Session
 from pgstead.waiting import wait
 from support.members import processes, session_of
 from support.stack import Stack, stack_in
@@ -64,25 +63,36 @@ def test_an_agent_whose_package_is_gone_is_a_problem_until_it_is_back(cluster: S
 
 
 @pytest.mark.exhaustive
-def test_a_start_beside_a_leader_holds_only_its_machine(
+def test_a_start_holds_the_whole_cluster_only_without_a_leader(
     cluster: Stack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with session_of(cluster) as session:
         groups = group(session.machines)
         (scope,) = groups.patroni.values()
-        etcd, key = agents.etcd_of(groups, scope), scope.prefix + HELD_KEYS
-        seen: list[list[str]] = []
+        etcd, tasks = agents.etcd_of(groups, scope), agents.tasks_of(session.machine(NAMES[0]))
 
-        def work(_session: Session, _names: tuple[str, ...]) -> None:
-            assert not etcd.range(scope.prefix + HOLD_KEY)
-            seen.append([one.value for one in etcd.range(key)])
+        def held(key: str) -> list[str]:
+            return [one.value.partition(" (")[0] for one in etcd.range(scope.prefix + key)]
 
-        monkeypatch.setattr(power, "started", work)
-        monkeypatch.setattr(agents, "ACTING", frozenset(agents.tasks_of(session.machine(NAMES[0]))))
+        def held_by_start() -> list[list[str]]:
+            seen: list[list[str]] = []
+            monkeypatch.setattr(
+                power, "started", lambda *_: seen.extend(map(held, (HOLD_KEY, HELD_KEYS)))
+            )
+            power.start(cluster.file, NAMES[0])
+            assert held(HOLD_KEY) == held(HELD_KEYS) == []
+            return seen
+
         monkeypatch.setattr("pgstead.clusters.holds.PATIENCE", 30.0)  # for a busy machine
-        power.start(cluster.file, NAMES[0])
-    assert seen == [[NAMES[0]]]
-    assert etcd.range(key) == ()
+        with monkeypatch.context() as acting:
+            acting.setattr(agents, "ACTING", frozenset(tasks))
+            assert held_by_start() == [[], [NAMES[0]]]
+        for name in sorted(NAMES, key=cluster.leader().__eq__):
+            cluster.run("stop", str(cluster.file), name, "--yes")
+        assert held_by_start() == [[], []]  # these agents only watch
+        monkeypatch.setattr(agents, "ACTING", frozenset(tasks))
+        assert held_by_start() == [["`pgstead start`"], []]
+    cluster.run("start", str(cluster.file))
 
 
 @pytest.mark.exhaustive

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import itertools
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -11,7 +12,9 @@ from pgstead.errors import NotReady, Refused
 
 
 def decisions(*said: Next) -> Iterator[Next]:
+    """The last one lasts."""
     yield from said
+    yield from itertools.repeat(said[-1])
 
 
 def drive(steps: Generator[Step, None, Next]) -> tuple[list[str], Next]:
@@ -34,6 +37,12 @@ def settled(*said: Next, deadline: float = 5.0) -> tuple[list[str], Next]:
 
 def test_what_can_go_on_goes_on_without_a_step() -> None:
     assert settled(Next(Do.GO)) == ([], Next(Do.GO))
+
+
+def test_what_a_repair_has_changed_after_a_wait_is_waited_for_too() -> None:
+    go = Next(Do.GO)
+    titles, _ = settled(Next(Do.WAIT, "one is down"), go, Next(Do.WAIT, "one is copied"), go, go)
+    assert titles == ["wait for x: one is down", "wait for x: one is copied"]
 
 
 def test_a_wait_is_a_step_that_says_why() -> None:

@@ -6,12 +6,13 @@ from pathlib import Path
 import pytest
 
 from pgstead.engine.resource import Recorded
-from pgstead.engine.state.lock import is_free
+from pgstead.engine.state.lock import is_free, lock
 from pgstead.errors import Refused, StateError
 from pgstead.operations.session import open_session
 from pgstead.operations.session.commands import REPAIRS
 from pgstead.operations.state import transfer
 from pgstead.operations.up import up
+from pgstead.waiting import wait
 from support.asking import ASKING
 from support.records import released_record
 
@@ -59,6 +60,45 @@ def test_a_failover_runs_beside_two_long_steps(file: Path) -> None:
             running.enter_context(session.unlocked())
         with open_session(file, command="failover") as failover:
             assert [one.command for one in failover.long_commands] == ["reindex", "rebuild"]
+
+
+@pytest.mark.parametrize("holder", ["up", "drill", "rebuild", "upgrade --packages", "upgrade --pa"])
+def test_a_failover_needs_no_lock_and_then_writes_nothing(file: Path, holder: str) -> None:
+    with open_session(file, command="state export") as first, first.unlocked():
+        with lock(first.state, holder), open_session(file, command="failover") as failover:
+            failover.must_run_beside("failover")
+            with pytest.raises(StateError, match=f"`{holder}`"):
+                failover.state.note("anything", 1)
+        assert "anything" not in first.state.journal()
+
+
+@pytest.mark.parametrize("holder", ["promote", "upgrade", "upgrade --back", "stop", "failover"])
+def test_a_failover_is_refused_beside_a_command_that_chooses_the_leader(
+    file: Path, holder: str
+) -> None:
+    with ExitStack() as first:
+        first.enter_context(open_session(file, command="up"))
+        with open_session(file, command="failover") as earlier:
+            first.close()
+            with open_session(file, command=holder):
+                with pytest.raises(StateError, match=f"`{holder}`"):
+                    earlier.must_run_beside("failover")
+                with pytest.raises(StateError, match=f"`{holder}`") as refused:
+                    begins(file, "failover")
+    assert "choosing the leader" in str(refused.value.hint)
+
+
+def test_a_wait_gives_the_lock_up_only_once_it_has_lasted(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with open_session(file, command="up") as session:
+        with session.unlocked_if_long():
+            assert not is_free(session.state)
+        monkeypatch.setattr("pgstead.operations.session.LONG_SECONDS", 0.01)
+        with session.unlocked_if_long():
+            wait(lambda: is_free(session.state), deadline=30, what="the lock")
+            begins(file, "start")
+        assert not is_free(session.state)
 
 
 def test_a_restore_blocks_repairs_only_once_it_was_interrupted(file: Path) -> None:

@@ -146,7 +146,7 @@ class PatroniProvider(ClusterProvider):
         if other := scope.first.other_site:
             yield from sites.correct(scope)
             copy = partial(sites.wait_copied, self.platform, scope)
-            yield Step(f"copy the data of {other.name}", copy)
+            yield Step(f"copy the data of {other.name}", copy, is_long=True)
         yield Step(
             f"wait until Patroni cluster {scope.name} is complete",
             partial(self._wait_ready, scope),

@@ -162,7 +162,7 @@ class PatroniMachines:
             self._restarted |= {member.name}
         if was_serving:
             title = f"wait until {member.name} serves again"
-            yield Step(title, self._serving(scope, member), holds=holds)
+            yield Step(title, self._serving(scope, member), holds=holds, is_long=holds is None)
 
     def draining(self, scope: str, name: str, steps: Steps) -> Steps:
         """The steps, with that member's readers drained before one of them stops it."""

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from pgstead.engine.state import lock as locks
 from pgstead.engine.state.lock import Holder, Lock, Locking
 from pgstead.errors import NotReady, PgsteadError, StateError
-from pgstead.waiting import AGAIN, wait
+from pgstead.waiting import AGAIN, in_background, wait
 
 if TYPE_CHECKING:
     from pgstead.engine.state.store import State
@@ -30,6 +30,10 @@ ENTRY = "long-commands"
 
 BRIEF_SECONDS = 120.0
 """How long a command waits for a holder that is about to give the lock up."""
+
+LONG_SECONDS = 10.0
+"""A wait that may be long keeps the lock for so long, since most end sooner. On a shared state,
+giving the lock up and taking it again are several requests to every machine."""
 
 _INTERVAL = (0.5, 2.0)
 
@@ -76,11 +80,12 @@ class CommandLock:
         self._entry = {"command": command, "token": secrets.token_hex(4)}
         self._recorded: object = None
         self._is_outdated = self._is_switching = False
-        self._working = self._waiting = 0
+        self._working = 0
+        self._waiting: set[object] = set()
         self._guard = threading.RLock()
 
     def take(self, waits_for: Callable[[Holder], bool] = lambda _: False) -> None:
-        """Raises `StateError` that says who else holds it, unless it `waits_for` that one."""
+        """Raises `Locked`, which says who else holds it, unless it `waits_for` that one."""
         state = self._state
         self._taken = locks.take(state, self._holder)
         if self._taken is None and (holder := locks.holder_of(state)) and waits_for(holder):
@@ -130,16 +135,35 @@ class CommandLock:
                 self._give_up()
 
     @contextmanager
-    def unlocked(self) -> Iterator[None]:
-        """Give the lock up meanwhile. After an error, only the next write takes it again."""
-        try:
+    def unlocked(self, after: float = 0.0) -> Iterator[None]:
+        """Give the lock up meanwhile, or once the context has lasted for so many seconds.
+
+        After an error, only the next write takes it again.
+        """
+        work, ended = object(), threading.Event()
+
+        def begin() -> None:
             with self._guard:
-                self._waiting += 1
-                self._give_up()
+                if not ended.is_set():
+                    self._waiting.add(work)
+                    self._give_up()
+
+        @in_background()
+        def begin_later() -> None:
+            if not ended.wait(after):
+                with suppress(PgsteadError):  # it keeps the lock, and its next write says why
+                    begin()
+
+        try:
+            if after:
+                threading.Thread(target=begin_later, name="unlock", daemon=True).start()
+            else:
+                begin()
             yield
         finally:
             with self._guard:
-                self._waiting -= 1
+                ended.set()
+                self._waiting.discard(work)
         self._go_on()
 
     def _go_on(self) -> None:
@@ -148,7 +172,8 @@ class CommandLock:
             raise StateError("another command has changed the stack meanwhile", hint=AGAIN)
 
     def _give_up(self) -> None:
-        if self._taken is None or self._waiting < max(self._working, 1) or not self._announce():
+        do_all_wait = len(self._waiting) >= max(self._working, 1)
+        if self._taken is None or not do_all_wait or not self._announce():
             return
         self._recorded = self._state.recorded()
         taken, self._taken, self._is_switching = self._taken, None, True

@@ -204,20 +204,28 @@ def lost() -> StateError:
     )
 
 
-def refusal(state: LockableState, holder: Holder | None = None) -> StateError:
+class Locked(StateError):
+    """Another command is changing the stack; `holder` is None if it is not known which."""
+
+    holder: Holder | None = None
+
+
+def refusal(state: LockableState, holder: Holder | None = None) -> Locked:
     """The error of a command that has to wait for that holder, or for the lock's."""
     stack, leased = state.stack, state.locking is not None
     holder = holder or _locking(state).holder()
     if holder is None:
-        return StateError(
+        return Locked(
             f"another command is changing the stack {stack!r}",
             hint="wait until it has finished, then run the same command again",
         )
-    return StateError(
+    error = Locked(
         f"another command is changing the stack {stack!r}: {holder}",
         hint="wait until it has finished; if it hangs, end that process, which frees the lock"
         + (" within a minute, or run `pgstead state unlock`" if leased else ""),
     )
+    error.holder = holder
+    return error
 
 
 PROBE_SECONDS = 0.3
@@ -356,6 +364,9 @@ def _is_running(pid: int) -> bool:
 NAME_BYTES = 63
 """PostgreSQL cuts an application name at this length (NAMEDATALEN - 1)."""
 
+COMMAND_LENGTH = 12
+"""An application name has room for so much of a holder's command."""
+
 _SEPARATOR = "|"
 _TAKE = sa.text("SELECT pg_try_advisory_lock(:key)")
 _RELEASE = sa.text("SELECT pg_advisory_unlock(:key)")
@@ -446,8 +457,10 @@ def lock_key(stack: str) -> int:
 
 def _application_name(holder: Holder) -> str:
     since = f"{holder.since:%Y%m%dT%H%M%SZ}"
-    who = f"{holder.command[:12]}{_SEPARATOR}{holder.pid}{_SEPARATOR}{since}{_SEPARATOR}"
-    name = f"pgstead {who}{holder.user[:16]}@{holder.host}"
+    who = f"{holder.user[:16]}@{holder.host}"
+    name = "pgstead " + _SEPARATOR.join(
+        (holder.command[:COMMAND_LENGTH], str(holder.pid), since, who)
+    )
     # The server shows what is not ASCII as "?" and cuts in the middle of a character.
     return name.encode("ascii", "replace")[:NAME_BYTES].decode()
 

@@ -301,7 +301,7 @@ def _steps_once_it_leads(run: _Run, *, is_new: bool) -> Iterator[Step]:
         follow = partial(start_standbys, session, target, run.others)
         yield Step("have the others follow", follow, holds=others, is_long=not is_new)
     healthy = partial(await_serving, session, target.machines)
-    yield Step("wait until all are healthy", healthy, holds=others)
+    yield Step("wait until all are healthy", healthy, holds=others, is_long=not is_new)
     title = "set roles as the stack file says"
     yield Step(title, partial(converge_content, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")

@@ -20,8 +20,8 @@ from pgstead.clusters.postgres import spared
 from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.secrets.materials import BACKUP_DEFAULTS, BACKUP_KEY, RECOVERY, StoredMaterials
 from pgstead.engine.secrets.vault import Vault
-from pgstead.engine.state.command_lock import CommandLock
-from pgstead.engine.state.lock import check_held, is_free, refusal
+from pgstead.engine.state.command_lock import LONG_SECONDS, CommandLock, long_commands
+from pgstead.engine.state.lock import Locked, check_held, holder_of, is_free, refusal
 from pgstead.engine.state.store import State
 from pgstead.errors import (
     ClientError,
@@ -41,10 +41,12 @@ from pgstead.operations.session import addresses
 from pgstead.operations.session.commands import (
     DRILL,
     ETCD_RESTORE,
+    FAILOVER,
     RESTORE,
     UPGRADE,
     Rules,
     rules_of,
+    runs_beside,
     waits_for,
 )
 from pgstead.operations.session.holds import Holds
@@ -410,9 +412,20 @@ class Session:
         """Leave the state's lock to repairs, during long work that writes nothing to the state."""
         return self.held.unlocked() if isinstance(self.held, CommandLock) else nullcontext()
 
+    def unlocked_if_long(self) -> AbstractContextManager[None]:
+        """As `unlocked`, for work that often ends within seconds, such as a wait for health."""
+        held = self.held
+        return held.unlocked(LONG_SECONDS) if isinstance(held, CommandLock) else nullcontext()
+
     def locked(self) -> AbstractContextManager[None]:
         """Keep the state's lock, although work in another thread is `unlocked`."""
         return self.held.locked() if isinstance(self.held, CommandLock) else nullcontext()
+
+    def must_run_beside(self, command: str) -> None:
+        """For a command without the lock: raise `Locked` if its holder is now one that minds."""
+        holder = holder_of(self.state) if self.held is None else None
+        if holder is not None and not runs_beside(command, holder.command):
+            raise _with_reason(refusal(self.state, holder), command)
 
     def check_held(self) -> None:
         """Raise `StateError` if the lock was lost, e.g. with its database connection."""
@@ -517,6 +530,7 @@ def open_session(
     `check` may raise an error before anything is touched. `name` selects the state of a former
     name. A state that is kept with the cluster comes from the `machines`, and is opened with the
     user's passphrase or those `passphrases`. What a killed drill left broken is repaired first.
+    A command that `runs_beside` the lock's holder gets a session that only reads the state.
 
     Raises `SpecError` for a wrong file, `StateError` if the state cannot be used, is a copy, or is
     locked, `Refused` while unfinished work blocks the command or its record cannot be read, and
@@ -532,24 +546,60 @@ def open_session(
             stack, file, command=command, machines=machines, passphrases=passphrases
         )
         closing.callback(state.close)
-        held = None
-        if command:
-            held = CommandLock(state, command, follows_plan=rules.follows_plan)
-            held.take(lambda holder: waits_for(command, holder.command))
+        if held := _take_lock(state, sharing, command, rules) if command else None:
             closing.callback(held.release)
         session = Session(file, stack, state, held, sharing=sharing)
         closing.enter_context(session.closing)
         if rules.refuses_copy or (sharing and sharing.is_stored):
             session.ownership.must_be_original()
             session.ownership.remember_home()
-        if command:
+        if command and held:
             _prepare(session, command, rules)
+        elif command:
+            _prepare_without_lock(session, command)
         try:
             yield session
         except NotReady as error:
             if command and not rules.removes_machines:
                 _explain(session, error)
             raise
+
+
+def _take_lock(
+    state: State, sharing: Sharing | None, command: str, rules: Rules
+) -> CommandLock | None:
+    """None if the command goes on without it. Either way, the state is up to date."""
+    held = CommandLock(state, command, follows_plan=rules.follows_plan)
+    try:
+        held.take(lambda holder: waits_for(command, holder.command))
+    except Locked as error:
+        if error.holder is None or not runs_beside(command, error.holder.command):
+            raise _with_reason(error, command) from None
+        if sharing is not None:
+            sharing.look()
+            sharing.refresh()
+        return None
+    return held
+
+
+def _with_reason(error: Locked, command: str) -> Locked:
+    if command == FAILOVER and error.holder is not None:
+        error.hint = (
+            f"`{error.holder.command}` may be stopping or choosing the leader, so no failover runs"
+            f" beside it. Run `failover` again in a moment, or {error.hint}"
+        )
+    return error
+
+
+def _prepare_without_lock(session: Session, command: str) -> None:
+    """A drill's damage stays, since that drill may be the lock's holder."""
+
+    def refuse() -> None:
+        raise refusal(session.state)
+
+    session.state.before_write = refuse
+    running = [other.holder.command for other in long_commands(session.state)]
+    session.journal.must_be_finished(command, running=running)
 
 
 def _prepare(session: Session, command: str, rules: Rules) -> None:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pgstead.engine.state.lock import COMMAND_LENGTH
+from pgstead.sentinel import service
+
 DESTROY = "destroy"
 DRILL = "drill"
 ETCD_RESTORE = "etcd restore"
@@ -15,7 +18,16 @@ FAILOVER = "failover"
 REPAIRS = frozenset({FAILOVER, "rebuild", "start", "up", "etcd recover", "etcd defrag"})
 """The commands that may run beside another one's long step."""
 
-_MOSTLY_UNLOCKED = frozenset({"import", "rebuild", "reindex", RESTORE})
+_MOSTLY_UNLOCKED = frozenset({"import", "rebuild", "reindex", RESTORE, service.NAME})
+
+_BEAR_FAILOVER = (
+    *(DRILL, "etcd defrag", "import", "maintenance", "rebuild", "reindex", "start", "switchover"),
+    *("state export", "up", f"{UPGRADE} --check", f"{UPGRADE} --finish", f"{UPGRADE} --packages"),
+)
+"""Patroni may fail over at any moment of these commands, so `failover` may too.
+
+The others leave a cluster without a leader on purpose, or choose the data that is to lead.
+"""
 
 STATE_PREFIX = "state "
 """The beginning of all commands that work on the state and leave the machines alone."""
@@ -49,17 +61,25 @@ _RULES = {
     RESTORE: Rules(needs_all_hosts=True),
     UPGRADE: Rules(admits=frozenset({FAILOVER})),
     "import": Rules(follows_plan=False),
+    "promote": Rules(follows_plan=False),
     "rebuild": Rules(follows_plan=False),
     "reindex": Rules(follows_plan=False),
+    "start": Rules(follows_plan=False),
     "state export": _ALLOWED_ON_COPY,
     "state moved": _ALLOWED_ON_COPY,
     "state new": _ALLOWED_ON_COPY,
 }
 
 
+def runs_beside(command: str, holder: str) -> bool:
+    """Whether a command goes on without the lock, while that other one has it."""
+    is_borne = holder[:COMMAND_LENGTH] in (one[:COMMAND_LENGTH] for one in _BEAR_FAILOVER)
+    return command == FAILOVER and is_borne
+
+
 def waits_for(command: str, holder: str) -> bool:
     """Whether a command waits a while for the lock, where others are refused at once."""
-    return command == FAILOVER or (command in REPAIRS and holder in _MOSTLY_UNLOCKED)
+    return command in REPAIRS and holder in _MOSTLY_UNLOCKED and not runs_beside(command, holder)
 
 
 def rules_of(command: str | None) -> Rules:

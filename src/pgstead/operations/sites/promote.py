@@ -202,7 +202,7 @@ class Promotion:
             yield from holding((), rejoin.steps(pair, new_copy=self.wanted.new_copy))
             self._other_follows = True
         elif other and (way is Way.SWAP or (way is Way.NOTHING and other.look().follows)):
-            yield Step(f"wait until {name} follows", self._wait_followed, holds=())
+            yield Step(f"wait until {name} follows", self._wait_followed, holds=(), is_long=True)
 
     def result(self) -> Promoted:
         pair, lead = self.pair, self.ours.lead

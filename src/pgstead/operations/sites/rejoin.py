@@ -48,8 +48,14 @@ def steps(pair: Pair, *, new_copy: bool) -> Steps:
         # pg_rewind reads the source's timeline from its last checkpoint.
         yield Step(f"write a checkpoint in {pair.here.name}", pair.here.checkpoint)
         yield Step(f"demote {other.name}, and rewind it", other.follow)
-    yield Step(f"wait until {other.name} follows", partial(wait_following, pair))
-    yield Step(f"wait for the standbys of {other.name}", partial(_wait_standbys, other))
+
+    def follows() -> None:
+        with session.unlocked_if_long():
+            wait_following(pair)
+
+    yield Step(f"wait until {other.name} follows", follows, is_long=True)
+    title = f"wait for the standbys of {other.name}"
+    yield Step(title, partial(_wait_standbys, other), is_long=True)
 
 
 def _wait_standbys(site: PatroniSite) -> None:

@@ -294,9 +294,8 @@ class Upgrade(Checks):
             copying = partial(start_standbys, self.session, self.target, [way.follower])
             title = f"have {way.follower} copy the new version's data"
             yield Step(title, copying, holds=follower, is_long=True)
-        yield Step(
-            "wait until all are healthy", partial(await_serving, self.session, self.everyone)
-        )
+        healthy = partial(await_serving, self.session, self.everyone)
+        yield Step("wait until all are healthy", healthy, is_long=True)
         yield Step("remove what only the upgrade needed", self.clean)
         yield Step("note that it is done", self._done)
 
