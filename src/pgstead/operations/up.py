@@ -235,6 +235,8 @@ def _kept(session: Session, asking: Asking) -> tuple[Path, ...] | None:
     try:
         return session.platform.kept()
     except Unreachable as error:
+        if not session.state.recorded():  # a new stack needs all its hosts
+            raise
         asking.warn((f"old data that this run may keep is not listed: {error.message}",))
         return None
 

@@ -8,6 +8,7 @@ import pytest
 from pgstead.cli.app import app
 from pgstead.cli.failure import guarded
 from pgstead.engine.resource import Observed, Recorded, Resource, Unknown
+from pgstead.errors import Unreachable
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
 from pgstead.platforms.memory import MemoryPlatform, MemoryProvider
@@ -89,6 +90,17 @@ def test_once_it_is_back_the_rest_follows(
     done = up(file, ASKING)
     assert "machine.postgres-3" in done.changed
     assert done.left_out == {}
+
+
+def test_a_host_that_cannot_list_its_old_data_stops_nothing(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def kept(_platform: MemoryPlatform) -> None:
+        raise Unreachable("host b cannot be reached")
+
+    monkeypatch.setattr(MemoryPlatform, "kept", kept)
+    file.write_text(STACK.format(3, 2))
+    assert "machine.load-balancer-2" in up(file, ASKING).changed
 
 
 def test_data_that_was_put_aside_is_named(
