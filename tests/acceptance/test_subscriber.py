@@ -244,7 +244,10 @@ def a_standby_that_lacks_the_slots_wal_keeps_running(cluster: Publisher) -> None
         started, failed = last_restart(cluster, standby)[0], failed_advances()
         eventually(lambda: failed_advances() > failed + 4, 120)
         assert last_restart(cluster, standby)[0] == started
-        assert "lacks WAL" in str(stack.status())
+        for _ in range(6):  # Patroni tries the copy again in every other round
+            told = str(stack.status())
+            assert "lacks WAL" in told
+            assert "does not stream" not in told
     eventually(lambda: "lacks WAL" not in str(stack.status()), 180)
 
 

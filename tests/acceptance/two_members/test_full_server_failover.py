@@ -43,13 +43,21 @@ def kept_full(uri: str, address: str) -> Iterator[list[str]]:
             taking.result()
 
 
-def test_a_former_leader_is_rewound_after_a_failover(stack: Stack) -> None:
+def test_a_former_leader_is_rewound_and_gets_its_slot(stack: Stack) -> None:
     servers, former = members(stack), stack.leader()
     (successor,) = servers.postgres.keys() - {former}
+    servers.execute(former, "alter role app connection limit 1000")
+    limit = "select rolconnlimit from pg_roles where rolname = 'app'"
+    eventually(lambda: servers.one(successor, limit) == 1000)
     sender = int(str(servers.one(former, "select pid from pg_stat_replication")))
 
     def log() -> str:
         return stack.run("logs", former, "patroni", "-n", "1000").stdout
+
+    def has_slot() -> bool:
+        with suppress(psycopg.OperationalError):
+            return bool(servers.one(former, "select count(plugin) from pg_replication_slots"))
+        return False
 
     with kept_full(stack.dsn(), servers.postgres[successor].address) as refusals:
         eventually(lambda: any("slots are reserved" in one for one in refusals), 120)
@@ -65,6 +73,7 @@ def test_a_former_leader_is_rewound_after_a_failover(stack: Stack) -> None:
             opened.platform.start(former)
         streams = "select count(*) from pg_stat_replication where state = 'streaming'"
         eventually(lambda: bool(servers.one(successor, streams)), 180, seen=log)
+        eventually(has_slot, 120, seen=log)
         before = len(refusals)
         eventually(lambda: len(refusals) > before)
         assert "slots are reserved" in refusals[-1]

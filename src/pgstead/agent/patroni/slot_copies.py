@@ -13,6 +13,8 @@ import os
 import threading
 import time
 from contextlib import suppress
+from copy import copy as duplicate
+from types import SimpleNamespace
 from typing import Any
 
 from pgstead.agent.common.files import write_durably
@@ -58,17 +60,19 @@ def _read_snapshots(cursor: Any) -> dict[str, Any]:
 
 def copy_slots_in_turn() -> None:
     waits_since, copying, postgresql = 0.0, threading.local(), patroni_module("postgresql")
+    was_in_vain = False
 
     @wrapping(postgresql.SlotsHandler)
     def copy_logical_slots(copy: Any, slots: Any, cluster: Any, tags: Any, names: Any) -> None:
-        nonlocal waits_since
+        nonlocal waits_since, was_in_vain
         waits_since = waits_since or time.monotonic()
         server = slots._postgresql  # noqa: SLF001
         with slots._get_leader_connection_cursor(cluster.leader) as cursor:  # noqa: SLF001
             with suppress(Exception):  # the leader lacks the slot, or is not promoted yet
                 cursor.execute(_TAKE_TURN)
                 has_turn, streaming, starts = cursor.fetchone()
-                if all(_is_in_vain(server, name, dict(starts)[name]) for name in names):
+                was_in_vain = all(_is_in_vain(server, name, dict(starts)[name]) for name in names)
+                if was_in_vain:
                     waits_since = 0.0
                     return
                 may_stop = has_turn and _can_be_spared(server.name, cluster, streaming)
@@ -89,3 +93,11 @@ def copy_slots_in_turn() -> None:
             for file, content in snapshots.items():
                 write_durably(f"{server.data_dir}/{file}", bytes(content))
         return is_stopped
+
+    @wrapping(patroni_module("ha").Ha)
+    def touch_member(touch: Any, ha: Any) -> Any:
+        """While a task runs, Patroni does not tell that it streams. This one recurs for hours."""
+        if was_in_vain and ha._async_executor.scheduled_action == "copy_logical_slots":  # noqa: SLF001
+            ha = duplicate(ha)
+            ha._async_executor = SimpleNamespace(scheduled_action=None)  # noqa: SLF001
+        return touch(ha)
