@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -207,6 +208,25 @@ def test_the_clients_of_a_locked_table_leave_room_for_another_role(pooled: Poole
         assert pooled.enters("till", "a-long-password")
     pooled.write()
     pooled.stack.up()
+
+
+def test_passwords_are_checked_while_the_server_is_full(pooled: Pooled) -> None:
+    pooled.admin("create role many login password 'many'")
+    checks = "from pg_stat_activity where usename = 'pgbouncer'"
+    outlasts_idle_ones = f"select 1 {checks} and backend_start < now() - interval '5 s'"
+    with ExitStack() as opened:
+        opened.enter_context(pooled.connect()).execute("begin")
+        pooled.admin(f"select pg_terminate_backend(pid, 20000) {checks}")  # as in a failover
+        eventually(lambda: bool(pooled.admin(outlasts_idle_ones)), 60)
+        direct = partial(psycopg.connect, pooled.direct, user="many", password="many")
+        with pytest.raises(psycopg.OperationalError, match="slots are reserved"):
+            [opened.enter_context(direct()) for _ in range(100)]
+        kept = pooled.admin(f"select pid {checks}")
+        assert "authentication failed" in pooled.refusal(password="wrong")
+        assert "authentication failed" in pooled.refusal(user="nobody", password="wrong")
+        pooled.connect().close()
+        assert pooled.admin(f"select pid {checks}") == kept
+    pooled.admin("drop role many")
 
 
 def test_in_session_mode_a_client_above_the_server_s_limit_is_refused(pooled: Pooled) -> None:

@@ -68,6 +68,7 @@ def test_a_version_does_what_it_can(
         folder="/etc",
         run=tmp_path,
         logins="/dev/null",
+        password_check="check",
         pause_seconds=1,
         files=1000,
         supervisor="false",

@@ -28,7 +28,7 @@ import struct
 import sys
 import time
 from collections.abc import Collection, Coroutine, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Any
@@ -41,6 +41,9 @@ CONTROL = "supervisor"
 ALWAYS = "always"
 LOGIN_SECONDS = 60
 """How long clients wait for a leader. After that, new transactions fail until there is one."""
+
+PASSWORD_CHECK = "pgstead_password_check"  # noqa: S105 - a name
+"""PgBouncer's name for the database in which it looks up passwords."""
 
 _ANSWER_SECONDS = 30.0
 _AT_START = re.compile(r"^(listen_addr|listen_port|pkt_buf) = (.*)$", re.MULTILINE)
@@ -104,7 +107,7 @@ class Process:
 
     def __init__(self, script: Path, folder: Path, sockets: dict[Address, socket.socket]) -> None:
         self.folder, self.sockets = folder, sockets
-        self.keeps_sessions = self.was_unused = False
+        self.keeps_sessions = self.looks_up_passwords = self.was_unused = False
         self.pausing: asyncio.Task[None] | None = None
         self.reloading = asyncio.Lock()
         self.events, telling = os.pipe()
@@ -163,16 +166,42 @@ class Process:
         before, self.was_unused = self.was_unused, lists.get("used_clients") == "1"
         return before and self.was_unused
 
+    async def connect_password_check(self) -> None:
+        """Get its connection back after a failover or a pause, before the pools fill the server.
+
+        PgBouncer opens it only for a login. One that failed would make it refuse the next client,
+        so this waits until other pools are connected.
+        """
+        pools = await self.ask("SHOW POOLS", 1.0)
+        own = [row for row in pools if row["database"] == PASSWORD_CHECK]
+        if count_pools(pools)[1] and not (any(count_pools(own)) or is_logging_in(own)):
+            with suppress(OSError, asyncio.TimeoutError):
+                await asyncio.wait_for(_begin_login(self.folder / _CONSOLE), _ANSWER_SECONDS)
+
+
+def _startup(name: str) -> bytes:
+    """The first message of the role of that name, for the database of that name."""
+    body = struct.pack(">I", 3 << 16) + f"user\0{name}\0database\0{name}\0\0".encode()
+    return struct.pack(">I", len(body) + 4) + body
+
+
+async def _begin_login(console: Path) -> None:
+    """PgBouncer answers once it has looked for the role, which does not exist."""
+    reader, writer = await asyncio.open_unix_connection(str(console))
+    with closing(writer):
+        writer.write(_startup(PASSWORD_CHECK))
+        await reader.read(1)
+
 
 async def _ask(console: Path, command: str) -> list[dict[str, str]]:
     """PgBouncer lets its own system user in without a password. An error gives no rows."""
     reader, writer = await asyncio.open_unix_connection(str(console))
-    login = struct.pack(">I", 3 << 16) + b"user\0pgbouncer\0database\0pgbouncer\0\0"
+    query = command.encode() + b"\0"
     names: list[str] = []
     rows = []
     try:
-        for start, body in ((b"", login), (b"Q", command.encode() + b"\0")):
-            writer.write(start + struct.pack(">I", len(body) + 4) + body)
+        for message in (_startup("pgbouncer"), b"Q" + struct.pack(">I", len(query) + 4) + query):
+            writer.write(message)
             kind = b""
             while kind != b"Z":
                 kind, size = struct.unpack(">cI", await reader.readexactly(5))
@@ -277,11 +306,12 @@ class Supervisor:
         (folder / "peers.ini").write_text(f"peer_id = {folder.name}\n[peers]\n{''.join(peers)}")
         process = Process(self.scripts[0], folder, sockets)
         self._begin(self._follow(process))
-        settings = await process.ask("SHOW CONFIG")
+        settings = {row["key"]: row["value"] for row in await process.ask("SHOW CONFIG")}
         if self.stopping or not settings or not process.pid:
             process.send(signal.SIGKILL)
             raise OSError("it did not come up")
-        process.keeps_sessions = {r["key"]: r["value"] for r in settings}["pool_mode"] == "session"
+        process.keeps_sessions = settings["pool_mode"] == "session"
+        process.looks_up_passwords = settings.get("auth_dbname") == PASSWORD_CHECK
         self.processes.append(process)
         os.replace(folder / "release", self.run / "release")
 
@@ -363,6 +393,9 @@ class Supervisor:
         async with self.renewing:
             self._direct()
         await self._report()
+        for one in self.processes[-1:]:
+            if one.looks_up_passwords:
+                self._begin(one.connect_password_check())
 
     async def _report(self, *, last: bool = False) -> None:
         """Write into the newest process what the others have. A reload erases it."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from pgstead import agent
 from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.pooler.supervisor import LOGIN_SECONDS
+from pgstead.agent.pooler.supervisor import LOGIN_SECONDS, PASSWORD_CHECK
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
@@ -80,6 +80,9 @@ DIGEST_OF_LOGINS: Final = (
 LOGINS_FILE = "logins."
 """The name of that file on the machine, before its digest."""
 
+_UNMATCHED = f"SCRAM-SHA-256$4096:{'A' * 22}==${'A' * 43}=:{'A' * 43}="
+"""Its keys are all zeros, and a key is a SHA-256 digest."""
+
 
 def pooler_software(
     pooler: Pooler,
@@ -118,6 +121,7 @@ def pooler_software(
         tls=path(TLS),
         version=path(VERSION),
         quiet=not context.unreachable,  # not worth replacing a machine for
+        unmatched=not context.unreachable and _UNMATCHED,
         tuned=context.tuned,
         password_checks=budget and PASSWORD_CHECKS,
         crowded=budget and budget.is_crowded,
@@ -134,6 +138,7 @@ def pooler_software(
         folder=path(FOLDER),
         run=path(RUN),
         logins=path(START_LOGINS),
+        password_check=PASSWORD_CHECK if supervisor else "postgres",
         pause_seconds=PAUSE_SECONDS,
         files=2 * pooler.max_clients + SPARE_FILES,
     )
@@ -158,6 +163,7 @@ def pooler_software(
     if supervisor:
         program = File(SUPERVISOR, agent.source("pooler/supervisor.py"), mode=0o644)
         scripts = [replace(one, on_change=OnChange.RELOAD) for one in (*scripts, program)]
+        scripts.append(_password_check(address, waiting_port or port, user))
     password = quote_ident(unambiguous(password))
     packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
     software = Software(
@@ -219,6 +225,13 @@ def _modes(pooler: Pooler, budget: Budget | None, user: str) -> Iterator[File]:
         values = {"mode": mode, "pooler": pooler, "usual": POOL_SIZE, "budget": budget}
         text = render("pgstead.modules.pooler", "mode.ini.j2", **values)
         yield reloaded_file(f"{FOLDER}/{mode}.ini", text, user, SERVICE)
+
+
+def _password_check(address: str, port: int, user: str) -> File:
+    """The pool in which PgBouncer looks up passwords; 1.18 has a list of them instead."""
+    values = {"name": PASSWORD_CHECK, "address": address, "port": port}
+    text = render("pgstead.modules.pooler", "password-check.ini.j2", **values)
+    return reloaded_file(f"{FOLDER}/password-check.ini", text, user, SERVICE)
 
 
 def _rules(networks: Sequence[str], console: Sequence[str], user: str) -> Iterator[File]:
