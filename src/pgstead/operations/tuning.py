@@ -127,8 +127,8 @@ def offers(session: Session) -> Iterator[str]:
         if one.share is None and one.is_open:
             yield (
                 f"The settings of {one.name} are not sized to its machines."
-                f" `{dotted(one.key)}: auto` sizes them and records slow statements, with a"
-                " restart; `off` ends this note."
+                f" `{dotted(one.key)}: auto` sizes them, records slow statements and reserves"
+                " connections for pgstead, with a restart; `off` ends this note."
             )
         elif one.share is not None and SUPERUSERS not in (server := servers[one.owner]).parameters:
             needed = own_sessions(len(one.machines) if server.patroni else 0)

@@ -40,8 +40,8 @@ class DeclaredRole(Model):
         None,
         ge=0,
         description=(
-            "How many connections it may have at once. By default any number, or with a pooler"
-            " its share of max_connections."
+            "How many connections it may have at once. By default its share of max_connections,"
+            " or any number if the settings are not sized."
         ),
     )
     drop: bool = Field(

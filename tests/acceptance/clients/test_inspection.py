@@ -85,6 +85,7 @@ def sessions(stack: Stack) -> Iterator[Sessions]:
             "select pg_terminate_backend(pid, 5000) from pg_stat_activity"
             " where application_name = 'test'"
         )
+        admin.execute("drop role if exists crowd")
         for (name,) in admin.execute("select gid from pg_prepared_xacts").fetchall():
             admin.execute(f"rollback prepared '{name}'".encode())
 
@@ -116,6 +117,9 @@ def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     reader = sessions.waiting("select * from orders")
     with pytest.raises(psycopg.OperationalError, match='too many connections for role "app"'):
         [sessions.open() for _ in range(sessions.most)]
+    sessions.admin.execute("create role crowd login password 'crowd'")
+    with pytest.raises(psycopg.OperationalError, match="reserved"):
+        [sessions.open(user="crowd", password="crowd") for _ in range(sessions.most)]
 
     seen = listed(stack)
     assert seen.keys() == {first, row, alter, reader}

@@ -45,18 +45,22 @@ CREATE TABLE notes AS SELECT 1 AS n;
 ALTER TABLE notes ENABLE ROW LEVEL SECURITY;
 GRANT SELECT ON notes TO PUBLIC"""
 
-ATTRIBUTES = """
-SELECT json_object_agg(rolname, (rolinherit, rolcreatedb, rolcreaterole, rolbypassrls, rolconnlimit,
+SHARE = 57
+"""The connection limit of the stack's roles. It stays where the source has none."""
+
+ATTRIBUTES = f"""
+SELECT json_object_agg(rolname, (rolinherit, rolcreatedb, rolcreaterole, rolbypassrls,
+  CASE WHEN (rolname, rolconnlimit) = ('app', {SHARE}) THEN -1 ELSE rolconnlimit END,
   extract(year FROM nullif(rolvaliduntil, 'infinity')), rolconfig,
   has_parameter_privilege(oid, 'log_lock_waits', 'SET'),
   ARRAY(SELECT (roleid::regrole, admin_option, pg_has_role(member, roleid, 'USAGE'))::text
     FROM pg_auth_members WHERE member = r.oid ORDER BY 1))::text)
 FROM pg_roles r WHERE rolname IN ('shopkeeper', 'app', 'azureuser', 'service')"""
 
-AS_NEW = """
+AS_NEW = f"""
 REVOKE ALL ON PARAMETER log_lock_waits FROM shopkeeper;
 REVOKE pg_read_all_settings, pg_signal_backend FROM shopkeeper;
-ALTER ROLE shopkeeper INHERIT NOCREATEDB CONNECTION LIMIT -1 VALID UNTIL 'infinity';
+ALTER ROLE shopkeeper INHERIT NOCREATEDB CONNECTION LIMIT {SHARE} VALID UNTIL 'infinity';
 ALTER ROLE app NOBYPASSRLS NOCREATEROLE"""
 
 

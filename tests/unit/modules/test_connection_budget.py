@@ -75,8 +75,9 @@ def test_the_limit_follows_the_budget_unless_a_person_has_set_it() -> None:
     assert before is not None
     larger = role(built(1, materials=materials, parameters={"max_connections": 222}))
     assert (larger.limit_instead_of(before), larger.limit_instead_of(5)) == (150, None)
-    assert role(built(1, {"pooler": None}, materials)).limit_instead_of(150) == -1
-    assert role(built(1, {"pooler": None})).limit_instead_of(-1) is None
+    assert role(built(1, {"pooler": None})).limit_instead_of(-1) == before
+    assert role(built(1, materials=materials, tuning="off")).limit_instead_of(150) == -1
+    assert role(built(1, tuning="off")).limit_instead_of(-1) is None
     declared = built(roles={"app": {"connection_limit": 70}, "other": {}})
     assert role(declared).limit_instead_of(58) == 70
     assert pooled(declared)["max_user_connections"] == "67"

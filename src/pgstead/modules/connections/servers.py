@@ -51,12 +51,17 @@ def budgets(
         poolers = {one.virtual_address or key for key, one in balancers.items()}
         first = next(iter(servers.values()))
         budget = _budget(first, max(1, len(poolers)))
-        # A server of an earlier release has no reserve, and its roles may need what they have.
-        has_reserve = tuned.share is not None and budget.reserved > DEFAULT_RESERVE
-        limit = budget.per_role if has_reserve and _is_pooled(first) else _NO_LIMIT
+        limit = budget.per_role if _limits_roles(first, tuned, budget) else _NO_LIMIT
         budget = replace(budget, limits=_limits(context.materials, tuned.owner, limit))
         found |= dict.fromkeys((*servers, *balancers), budget)
     return found
+
+
+def _limits_roles(server: Server, tuned: Tuned, budget: Budget) -> bool:
+    """The roles of an earlier release's server may need what they have, unless they can wait."""
+    is_new = any(one.name == SUPERUSERS for one in tuned.settings)
+    has_reserve = tuned.share is not None and budget.reserved > DEFAULT_RESERVE
+    return has_reserve and (is_new or _is_pooled(server))
 
 
 def _is_pooled(server: Server) -> bool:
