@@ -211,6 +211,8 @@ def test_the_clients_of_a_locked_table_leave_room_for_another_role(pooled: Poole
 
 
 def test_passwords_are_checked_while_the_server_is_full(pooled: Pooled) -> None:
+    pooled.write(pooler={**pooled.pooler, "allow_from": ["127.0.0.0/8"]})
+    pooled.stack.up()
     pooled.admin("create role many login password 'many'")
     checks = "from pg_stat_activity where usename = 'pgbouncer'"
     outlasts_idle_ones = f"select 1 {checks} and backend_start < now() - interval '5 s'"
@@ -224,7 +226,8 @@ def test_passwords_are_checked_while_the_server_is_full(pooled: Pooled) -> None:
         kept = pooled.admin(f"select pid {checks}")
         assert "authentication failed" in pooled.refusal(password="wrong")
         assert "authentication failed" in pooled.refusal(user="nobody", password="wrong")
-        pooled.connect().close()
+        if pooled.program:  # after a lost primary, 1.18 also needs a new connection for the role
+            pooled.connect().close()
         assert pooled.admin(f"select pid {checks}") == kept
     pooled.admin("drop role many")
 

@@ -181,7 +181,7 @@ def pooler_software(
             secret_file(USERS, f'"{POOLER}" {password}\n', user, SERVICE),
             *_modes(pooler, budget, user),
             *scripts,
-            *_rules(allow_from, console_from, user),
+            *_rules(allow_from, console_from, user, supervised=bool(supervisor)),
             *server_files(TLS, pair, owner=user, service="pgbouncer"),
         ),
         services=(
@@ -234,10 +234,14 @@ def _password_check(address: str, port: int, user: str) -> File:
     return reloaded_file(f"{FOLDER}/password-check.ini", text, user, SERVICE)
 
 
-def _rules(networks: Sequence[str], console: Sequence[str], user: str) -> Iterator[File]:
+def _rules(
+    networks: Sequence[str], console: Sequence[str], user: str, *, supervised: bool
+) -> Iterator[File]:
     """The networks whose clients may connect, and those from which pgstead may use its console."""
     if networks:
         lines = [f"{POOLER} {POOLER} {network}" for network in console]
         lines += [f"all all {network}" for network in networks]
         text = "".join(f"hostssl {line} scram-sha-256\n" for line in lines)
+        if supervised:  # refusing its login would close the connection that it is meant to open
+            text += f"local {PASSWORD_CHECK} all scram-sha-256\n"
         yield reloaded_file(RULES, text, user, SERVICE)
