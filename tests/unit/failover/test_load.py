@@ -103,3 +103,13 @@ def test_load_excuses_no_commit_that_waits_for_a_whole_lease(health: LeaderHealt
     health._commits.waiting = health._answers.waiting = 100
     health.hear_of_load({"busy": 1.0}, 118)
     assert (health.stalled_for(119), health.stalled_for(121)) == (0, 21)
+
+
+def test_load_excuses_no_large_answer_that_small_ones_overtake(health: LeaderHealth) -> None:
+    health._commits.waiting = health._commits.large_asked = 100
+    health._answers.waiting = 106
+    health.hear_of_load({"busy": 1.0}, 105)
+    health._answers._answered_questions.extend([99, 101, 102, 103, 104])
+    assert health.stalled_for(107) == 0
+    health._answers._answered_questions.append(105)
+    assert health.stalled_for(107) == 7

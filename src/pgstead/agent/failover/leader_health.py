@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Mapping
 
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.failover.load import BUSY_SECONDS
+from pgstead.agent.failover.load import BUSY_SECONDS, COMMIT_SECONDS
 from pgstead.agent.failover.probes import (
     SLOW_DISK_SECONDS,
     CommitProbe,
@@ -78,9 +78,12 @@ class LeaderHealth:
     def _is_busy(self, now: float, waited: float) -> bool:
         """Its agent knows best, but may starve too. The server's own word counts for one lease.
 
-        No load explains a commit that waits for longer, with no WAL at all.
+        While no WAL arrives, no load explains a commit that waits for longer, nor a large answer
+        that is missing while small ones come.
         """
-        if min(self._commits.silence(now), now - self._own.advanced) > self.lease:
+        commit_waits = min(self._commits.silence(now), now - self._own.advanced)
+        loses_large = self._answers.has_overtaken(self._commits.large_asked)
+        if commit_waits > (COMMIT_SECONDS if loses_large else self.lease):
             return False
         takes_its_word = waited < self.lease and self._sign_of_load != 0
         signs = (self._busy_at, self._answers.crowded_at if takes_its_word else -math.inf)

@@ -9,6 +9,7 @@ import socket
 import struct
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 
@@ -68,6 +69,9 @@ SLOW_DISK_SECONDS = 3.0
 
 _SLOW_ANSWER_SECONDS = 0.5
 
+_OVERTAKING_ANSWERS = 5
+"""A server under load shares its processor fairly, so it leaves no question behind so many."""
+
 
 class Probe(threading.Thread):
     """Asks a server every `interval`, until it is `ended`; without an `address`, the own one.
@@ -81,6 +85,7 @@ class Probe(threading.Thread):
         self.waiting: float | None = None
         self.answered = self.ended = False
         self.session, self._slow_at = ProbeSession(member, address), -math.inf
+        self._answered_questions = deque([-math.inf] * _OVERTAKING_ANSWERS, _OVERTAKING_ANSWERS)
 
     def silence(self, now: float) -> float:
         """Seconds for which it has waited for an answer."""
@@ -91,6 +96,10 @@ class Probe(threading.Thread):
         """Seconds for which no answer has been slow."""
         return 0.0 if self.silence(now) > _SLOW_ANSWER_SECONDS else now - self._slow_at
 
+    def has_overtaken(self, asked: float) -> bool:
+        """Whether it has had answers to several questions that it asked after that time."""
+        return self._answered_questions[0] > asked
+
     def run(self) -> None:
         with closing(self.session) as session:
             failures = 0
@@ -99,6 +108,7 @@ class Probe(threading.Thread):
                 self.waiting = self.waiting or asked
                 try:
                     self._ask(session, asked)
+                    self._answered_questions.append(asked)
                     alive, failures = True, 0
                 except SqlError:
                     alive, failures = self._is_alive_despite_error(session), failures + 1
@@ -160,26 +170,28 @@ class CommitProbe(Probe):
     It tries a commit only when this standby gets no WAL while sessions on the leader wait for its
     disk or for a standby. So it writes nothing in a cluster that is idle, or that works. Without
     WAL it also tries large packets: a link that drops them lets no client get as far as a commit.
+    `large_asked` is since when it waits for those.
     """
 
     def __init__(self, member: LocalMember, address: str, own: OwnProbe) -> None:
         super().__init__(member, address, 1.0)
         self._own = own
-        self._large_passed, self._is_large_lost = 0.0, False
+        self._large_passed, self.large_asked = 0.0, math.inf
 
     def _ask(self, session: ProbeSession, asked: float) -> None:
-        self._is_large_lost = False
+        self.large_asked = math.inf
         if asked - self._own.advanced < self.interval / 2:
             return
-        if session.repeated_rows(_SESSIONS_WAIT):
-            session.rows(TRIAL_COMMIT)
-        elif asked - self._large_passed > _LARGE_PAUSE:
-            self._is_large_lost = True
+        sessions_wait = session.repeated_rows(_SESSIONS_WAIT)
+        if sessions_wait or asked - self._large_passed > _LARGE_PAUSE:
+            self.large_asked = time.monotonic()
             session.rows(_LARGE_QUERY)
-            self._large_passed = asked
+            self._large_passed, self.large_asked = asked, math.inf
+        if sessions_wait:
+            session.rows(TRIAL_COMMIT)
 
     def _is_alive_despite_error(self, session: ProbeSession) -> bool:
-        return not self._is_large_lost and super()._is_alive_despite_error(session)
+        return self.large_asked == math.inf and super()._is_alive_despite_error(session)
 
 
 class ConnectionProbe(Probe):
