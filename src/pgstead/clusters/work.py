@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.agent.common.progress import Amount
+from pgstead.agent.common.units import format_size
 from pgstead.agent.postgres.work import COPYING_DATA, REWINDING, RUNNING, STARTING, STOPPING, Work
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.groups import DataFolder, Groups, PatroniScope
@@ -163,6 +164,14 @@ def crash_recovery(folder: DataFolder | None) -> str:
     with suppress(PgsteadError):
         return read_crash_recovery(folder.reach(), folder.path) if folder else ""
     return ""
+
+
+def replay_left(folder: DataFolder | None) -> str:
+    """How much of its own WAL a starting server has yet to replay, in words; empty if none."""
+    work = _read(folder) if folder else None
+    if work is None or work.stage != STARTING or not 0 < work.replayed < work.wal_end:
+        return ""
+    return f"replaying WAL, {format_size(work.wal_end - work.replayed)} left"
 
 
 def wait_recovered(machine: str, folder: DataFolder) -> None:

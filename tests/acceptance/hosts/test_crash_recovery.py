@@ -1,6 +1,8 @@
-"""A leader loses power, and its crash recovery takes a while."""
+"""A member loses power, and its crash recovery takes a while."""
 
 from __future__ import annotations
+
+import re
 
 import pytest
 
@@ -54,3 +56,20 @@ def test_crash_recovery_is_shown_and_left_alone(lab: Lab, stack: Stack) -> None:
         stack.becomes_whole(300)
     log = host.run("journalctl", "--boot", "--unit=pgstead_*_patroni.service").stdout
     assert "pg_rewind exit code=0" in log
+
+
+def test_a_crashed_standby_shows_the_wal_that_is_left(lab: Lab, stack: Stack) -> None:
+    _, leaders = leader_and_host(lab, stack)
+    host = next(other for other in hosts_of(lab, stack) if other != leaders)
+    for _ in range(3):
+        segment = "SELECT pg_logical_emit_message(true, '', ''), pg_switch_wal()"
+        leaders.run("pgstead-host", "psql", "-c", segment)
+    stack.becomes_whole(60)
+    host.run("sh", "-c", f"cd {READ_FIRST} && {HOLD}")
+    host.power_off()
+    host.power_on()
+    host.wait_until_up()
+    progress = re.compile(r"starting \(replaying WAL, [0-9.]+ [MG]i?B left\)")
+    eventually(lambda: any(map(progress.search, stack.status()["problems"])), 180)
+    host.run("sh", "-c", f"cd {READ_FIRST} && {RELEASE}")
+    stack.becomes_whole(300)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from pgstead import deadline
-from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH
+from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH, STARTING
 from pgstead.agent.services.states import FAILED
 from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
@@ -229,15 +229,18 @@ def with_missing_disk(seen: MemberStatus, machine: Machine, view: StackView) -> 
     return replace(seen, state=NO_DISK, lag=None, reason=reason) if reason else seen
 
 
-def crash_recovery_of(seen: MemberStatus, machine: Machine, view: StackView) -> str:
-    """How far the machine's PostgreSQL is in its crash recovery; empty if none is seen."""
+def with_recovery(seen: MemberStatus, machine: Machine, view: StackView) -> MemberStatus | None:
+    """Add how far the machine's PostgreSQL is in its recovery; None if none is seen.
+
+    A standby replays WAL at every start, so its state says nothing of a crash.
+    """
     if seen.state == STOPPED and seen.is_silent:  # it is off
-        return ""
-    return work.crash_recovery(group([machine], platform=view.platform).folders.get(machine.name))
-
-
-def with_crash_recovery(seen: MemberStatus, recovery: str) -> MemberStatus:
-    return replace(seen, state=CRASH_RECOVERY, lag=None, reason=f"{recovery}; {LET_IT_FINISH}")
+        return None
+    folder = group([machine], platform=view.platform).folders.get(machine.name)
+    if recovery := work.crash_recovery(folder):
+        return replace(seen, state=CRASH_RECOVERY, lag=None, reason=f"{recovery}; {LET_IT_FINISH}")
+    replay = work.replay_left(folder) if seen.state == STARTING and not seen.reason else ""
+    return replace(seen, reason=replay) if replay else None
 
 
 def with_cause(seen: MemberStatus, down: services.Down, waited: float) -> MemberStatus:

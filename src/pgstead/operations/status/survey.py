@@ -28,13 +28,12 @@ from pgstead.operations.status.members import (
     HOST_IS_LATE,
     NO_DISK,
     Clusters,
-    crash_recovery_of,
     member_status,
     silent_member,
     with_cause,
-    with_crash_recovery,
     with_missing_disk,
     with_power,
+    with_recovery,
 )
 from pgstead.operations.status.problems import failed_watchdogs, stack_problems, unanswered_problems
 from pgstead.operations.switchover import view_of
@@ -129,11 +128,11 @@ def survey(
             return seen
         down = before.services_down if before else ()
         if causes:
-            recovery = Question(partial(crash_recovery_of, seen, machine, view), share=_CAUSE_SHARE)
+            recovery = Question(partial(with_recovery, seen, machine, view), share=_CAUSE_SHARE)
             asking = partial(services.down_on, view.platform, machine)
             down = Question(asking, share=_CAUSE_SHARE).answer_or(())
-            if (progress := recovery.answer_or("")) and not down:
-                return with_crash_recovery(seen, progress)
+            if (recovering := recovery.answer_or(None)) and not down:
+                return recovering
         elif before and before.state == CRASH_RECOVERY:
             return replace(seen, state=before.state, reason=before.reason)
         return with_cause(seen, down, waited)
