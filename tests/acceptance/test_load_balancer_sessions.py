@@ -114,45 +114,65 @@ frontend pooler_pause
 """
 
 
-class Answering(socketserver.BaseRequestHandler):
-    def handle(self) -> None:
-        with suppress(OSError):
-            if self.request.recv(100):
-                self.request.sendall(b"N")
-
-
 class Leader(socketserver.ThreadingTCPServer):
+    """It takes `delay` seconds to answer, and keeps what it was asked."""
+
     daemon_threads, request_queue_size = True, socket.SOMAXCONN
+
+    def __init__(self, delay: float) -> None:
+        super().__init__((ADDRESS, 0), socketserver.BaseRequestHandler)
+        self.delay, self.questions = delay, list[bytes]()
+
+    def finish_request(self, request: socket.socket, _address: object) -> None:
+        with suppress(OSError):
+            if question := request.recv(100):
+                self.questions.append(question)
+                time.sleep(self.delay)
+                request.sendall(b"N")
+
+
+def looks(folder: Path) -> int:
+    with suppress(OSError), sent(folder / "admin", "looks") as admin:
+        return int(admin.recv(100))
+    return 0
+
+
+@contextmanager
+def held_pools(folder: Path, suite: str, leader: Leader) -> Iterator[list[socket.socket]]:
+    """A hundred logins, which wait until HAProxy is told `release`."""
+    words = ["/usr/sbin/haproxy"] if suite == "installed" else debian.haproxy(suite)
+    values = {"socket": f"{folder}/pause", "checked": "primary"}
+    script = render("pgstead.agent", "load_balancer/pooler.lua.j2", **values)
+    (folder / "pooler.lua").write_text(script)
+    (folder / "counter.lua").write_text(COUNTER)
+    text = POOLERS_WAY.format(folder=folder, address=ADDRESS, port=leader.server_address[1])
+    (folder / "haproxy.cfg").write_text(text)
+    with leader, ExitStack() as opened:
+        threading.Thread(target=leader.serve_forever).start()
+        opened.callback(leader.shutdown)
+        haproxy = subprocess.Popen([*words, "-db", "-f", folder / "haproxy.cfg"])
+        opened.callback(opened.enter_context(haproxy).kill)
+        wait(lambda: looks(folder), deadline=30, what="HAProxy")
+        yield [opened.enter_context(sent(folder / "pooler", "login")) for _ in range(100)]
 
 
 @pytest.mark.parametrize("suite", ["installed", "trixie"])
 def test_the_waiting_connections_of_many_pools_share_their_looks(
     own_folder: Path, suite: str
 ) -> None:
-    words = ["/usr/sbin/haproxy"] if suite == "installed" else debian.haproxy(suite)
-    values = {"socket": f"{own_folder}/pause", "checked": "primary"}
-    script = render("pgstead.agent", "load_balancer/pooler.lua.j2", **values)
-    (own_folder / "pooler.lua").write_text(script)
-    (own_folder / "counter.lua").write_text(COUNTER)
-    with ExitStack() as opened:
-
-        def looks() -> int:
-            with suppress(OSError), sent(own_folder / "admin", "looks") as admin:
-                return int(admin.recv(100))
-            return 0
-
-        leader = opened.enter_context(Leader((ADDRESS, 0), Answering))
-        threading.Thread(target=leader.serve_forever).start()
-        opened.callback(leader.shutdown)
-        text = POOLERS_WAY.format(folder=own_folder, address=ADDRESS, port=leader.server_address[1])
-        (own_folder / "haproxy.cfg").write_text(text)
-        began = time.monotonic()
-        haproxy = subprocess.Popen([*words, "-db", "-f", own_folder / "haproxy.cfg"])
-        opened.callback(opened.enter_context(haproxy).kill)
-        wait(looks, deadline=30, what="HAProxy")
-        pools = [opened.enter_context(sent(own_folder / "pooler", "login")) for _ in range(100)]
-        wait(lambda: looks() > 1000, deadline=60, what="many looks")
+    began = time.monotonic()
+    with held_pools(own_folder, suite, Leader(0)) as pools:
+        wait(lambda: looks(own_folder) > 1000, deadline=60, what="many looks")
         # Each second has 100 shared looks, and 2 of each connection's own.
-        assert looks() < (time.monotonic() - began + 1) * (110 + 2 * len(pools))
-        opened.enter_context(sent(own_folder / "admin", "release"))
+        assert looks(own_folder) < (time.monotonic() - began + 1) * (110 + 2 * len(pools))
+        with sent(own_folder / "admin", "release"):
+            assert [pool.recv(1) for pool in pools] == [b"N"] * len(pools)
+
+
+@pytest.mark.parametrize("suite", ["installed", "trixie"])
+def test_many_pools_share_their_questions_to_a_slow_leader(own_folder: Path, suite: str) -> None:
+    leader = Leader(0.5)
+    with held_pools(own_folder, suite, leader) as pools, sent(own_folder / "admin", "release"):
         assert [pool.recv(1) for pool in pools] == [b"N"] * len(pools)
+    assert leader.questions.count(b"login\n") == len(pools)
+    assert len(leader.questions) < len(pools) + 20
