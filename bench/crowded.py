@@ -17,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from subprocess import TimeoutExpired
@@ -48,8 +48,8 @@ PERCENT, MEGABYTES = 5, 80
 SLOWER, COSTLIER = 2, 1.2
 """The limits at the large size: times the small one's waits, and times its cost for each tenant."""
 
-UNUSED = 4
-"""Seconds after which the pooler has closed its connections to the server."""
+WARM_UP = 10
+"""Seconds of writes after which the pools have as many connections as they will keep."""
 
 
 class Size(NamedTuple):
@@ -167,14 +167,17 @@ def postmaster_of(host: Host) -> psutil.Process:
 
 
 def command_cost(crowded: CrowdedCluster, what: str, *words: str) -> list[Measure]:
-    """The processor time of a command, and of all sessions that ended on the leader meanwhile."""
+    """The processor time of a command, and of the leader's sessions meanwhile."""
     postmaster = postmaster_of(crowded.cluster.host(crowded.healthy()[0]))
 
     def used() -> tuple[float, float]:
         here, there = resource.getrusage(resource.RUSAGE_CHILDREN), postmaster.cpu_times()
-        return here.ru_utime + here.ru_stime, there.children_user + there.children_system
+        sessions = there.children_user + there.children_system
+        for child in postmaster.children():  # a pool's connection may end meanwhile
+            with suppress(psutil.NoSuchProcess):
+                sessions += sum(child.cpu_times()[:2]) if "tenant" in str(child.cmdline()) else 0
+        return here.ru_utime + here.ru_stime, sessions
 
-    time.sleep(UNUSED)
     before = used()
     crowded.stack.run(*words, command=COMMAND)
     here, there = (after - earlier for after, earlier in zip(used(), before, strict=True))
@@ -203,7 +206,7 @@ def agents(crowded: CrowdedCluster, crowd: Crowd, seconds: int) -> list[Measure]
     """The services and the clients themselves, while the clients write."""
     cluster = Cluster(crowded.stack.file)
     crowded.healthy()
-    with crowd.writing() as noticed, ThreadPoolExecutor() as pool:
+    with crowd.writing(WARM_UP) as noticed, ThreadPoolExecutor() as pool:
         began = time.process_time()
         hosts = list(pool.map(lambda host: processor_shares(cluster, host, seconds), cluster.hosts))
         clients = 100 * (time.process_time() - began) / seconds
@@ -220,7 +223,7 @@ def agents(crowded: CrowdedCluster, crowd: Crowd, seconds: int) -> list[Measure]
 
 def switchover(crowded: CrowdedCluster, crowd: Crowd) -> Noticed:
     standbys = crowded.healthy()[1:]
-    with crowd.writing() as noticed:
+    with crowd.writing(WARM_UP) as noticed:
         crowded.switch_over(standbys)
     return noticed
 
@@ -233,8 +236,7 @@ def failover(crowded: CrowdedCluster, crowd: Crowd) -> Noticed:
         crowded.healthy()
     await_ready(crowded.stack)
     host = crowded.cluster.host(leader)
-    with crowd.writing() as noticed:
-        time.sleep(UNUSED)  # until the pools have as many connections as they will keep
+    with crowd.writing(WARM_UP) as noticed:
         host.unplug()  # else the shared kernel would close its connections
         host.power_off()
     return noticed

@@ -101,10 +101,14 @@ class Crowd:
             thread.join()
 
     @contextmanager
-    def writing(self) -> Iterator[Noticed]:
-        """The result is complete after the block, once all that it held up has been written."""
+    def writing(self, warm_up: float) -> Iterator[Noticed]:
+        """The block begins after so many seconds of writes.
+
+        The result is complete after the block, once all that it held up has been written.
+        """
         self._is_writing = True
         try:
+            time.sleep(warm_up)
             self._await_writes()
             noticed = self._noticed = Noticed()
             yield noticed

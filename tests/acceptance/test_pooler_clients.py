@@ -14,6 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from pgstead.agent.common.sql import quote_ident
 from support import debian
 from support.members import eventually, poolers
 from support.stack import Stack, stack_in
@@ -230,6 +231,35 @@ def test_passwords_are_checked_while_the_server_is_full(pooled: Pooled) -> None:
             pooled.connect().close()
         assert pooled.admin(f"select pid {checks}") == kept
     pooled.admin("drop role many")
+
+
+def test_many_tenants_keep_their_connections_until_their_clients_leave(pooled: Pooled) -> None:
+    pooled.write(roles={"shop": {}, "till": {}}, tuning="auto")
+    pooled.stack.up()
+    odd, too_long_for_the_console = 'Odd "name"', "x" * 63
+    names = [*(f"tenant{number}" for number in range(10)), odd, too_long_for_the_console]
+    pooled.admin(*(f"create database {quote_ident(name)} owner shop" for name in names))
+    old = "select now() - state_change > '4 s' from pg_stat_activity where datname = 'tenant0'"
+    with ExitStack() as opened:
+        clients = {name: opened.enter_context(pooled.connect(dbname=name)) for name in names}
+
+        def is_kept() -> bool:
+            clients["tenant0"].execute("select")
+            eventually(lambda: False not in pooled.admin(old), 30)
+            return bool(pooled.admin(old))
+
+        def leave_and_drop(name: str) -> None:
+            clients[name].execute("select")
+            clients[name].close()
+            pooled.admin(f"drop database {quote_ident(name)}")
+
+        eventually(is_kept, 60)
+        leave_and_drop(odd)
+        assert pooled.admin(old) == [True]
+        leave_and_drop(too_long_for_the_console)
+    pooled.admin(*(f"drop database if exists {quote_ident(name)}" for name in names))
+    pooled.write()
+    pooled.stack.up()
 
 
 def test_in_session_mode_a_client_above_the_server_s_limit_is_refused(pooled: Pooled) -> None:

@@ -34,6 +34,7 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.agent.pooler.console import REPORT, Former, count_pools, is_logging_in
+from pgstead.agent.pooler.idle_connections import IdleConnections, deserted_databases
 
 CONTROL = "supervisor"
 """The socket below RUN. It reads a line, `ALWAYS` or empty, and answers when all is renewed."""
@@ -109,7 +110,7 @@ class Process:
         self.folder, self.sockets = folder, sockets
         self.keeps_sessions = self.looks_up_passwords = self.was_unused = False
         self.pausing: asyncio.Task[None] | None = None
-        self.reloading = asyncio.Lock()
+        self.reloading, self.idle = asyncio.Lock(), IdleConnections()
         self.events, telling = os.pipe()
         with socket.socket(socket.AF_UNIX) as console:
             console.bind(str(folder / _CONSOLE))
@@ -166,13 +167,24 @@ class Process:
         before, self.was_unused = self.was_unused, lists.get("used_clients") == "1"
         return before and self.was_unused
 
-    async def connect_password_check(self) -> None:
+    async def tend_idle_connections(self, pools: list[dict[str, str]]) -> None:
+        """Without `pools`, it keeps none."""
+        pools = [pool for pool in pools if pool["database"] != PASSWORD_CHECK]
+        if not self.idle.needs_look(pools):
+            return
+        settings = {row["key"]: row["value"] for row in await self.ask("SHOW CONFIG", 1.0)}
+        names = deserted_databases(pools)
+        servers = await self.ask("SHOW SERVERS", 1.0) if names else []
+        deserted = [server for server in servers if server["database"] in names]
+        for command in self.idle.commands(settings, pools, deserted) if settings else ():
+            await self.ask(command, 1.0)
+
+    async def connect_password_check(self, pools: list[dict[str, str]]) -> None:
         """Get its connection back after a failover or a pause, before the pools fill the server.
 
         PgBouncer opens it only for a login. One that failed would make it refuse the next client,
         so this waits until other pools are connected.
         """
-        pools = await self.ask("SHOW POOLS", 1.0)
         own = [row for row in pools if row["database"] == PASSWORD_CHECK]
         if count_pools(pools)[1] and not (any(count_pools(own)) or is_logging_in(own)):
             with suppress(OSError, asyncio.TimeoutError):
@@ -393,9 +405,13 @@ class Supervisor:
         async with self.renewing:
             self._direct()
         await self._report()
+        for one in self.processes[:-1]:
+            await one.tend_idle_connections([])
         for one in self.processes[-1:]:
-            if one.looks_up_passwords:
-                self._begin(one.connect_password_check())
+            if pools := await one.ask("SHOW POOLS", 1.0):
+                if one.looks_up_passwords:
+                    self._begin(one.connect_password_check(pools))
+                await one.tend_idle_connections(pools)
 
     async def _report(self, *, last: bool = False) -> None:
         """Write into the newest process what the others have. A reload erases it."""
