@@ -33,7 +33,9 @@ def rule_of(name: str) -> str:
                 return found[1].decode()
     if known := zoneinfo.available_timezones() - {"localtime"}:
         cities = {one.rpartition("/")[2]: one for one in sorted(known, reverse=True)}
-        like = did_you_mean(cities.get(name.title(), name), known)
+        # Names that look alike are hours apart: EST and CEST, or Etc/GMT+2 and GMT+2.
+        places = {one for one in known if re.match(r"(?!Etc/).*/", one) or one == name.upper()}
+        like = did_you_mean(cities.get(name.title(), name), places)
         raise ValueError(f"must be the name of a time zone, such as UTC or Europe/Berlin{like}")
     raise ValueError("needs a time zone database on this computer: install the package tzdata")
 

@@ -152,6 +152,13 @@ def test_a_time_or_a_zone_that_does_not_exist_is_refused(keys: str, words: str) 
     assert words in caught.value.message
 
 
+@pytest.mark.parametrize("name", ["CEST", "UTC+2", "GMT+2"])
+def test_no_zone_is_suggested_that_only_looks_alike(name: str) -> None:
+    with pytest.raises(SpecError, match="must be the name of a time zone") as caught:
+        timed(f"time_zone: {name}")
+    assert "did you mean" not in caught.value.message
+
+
 def with_second(**second: Any) -> Stack:
     tree = repository("shop")
     tree["backup"] |= {"incremental": "6h", "second": second}
