@@ -223,6 +223,8 @@ def test_only_a_long_queue_at_the_pooler_is_a_problem() -> None:
     queue, full = pooler_findings("lb", [{**pool, "maxwait": "12"}], 100, "f")
     assert queue.startswith("lb: 50 clients of role app and database app wait at the pooler")
     assert "90 of the 100 clients" in full
+    (several,) = pooler_findings("lb", [{**pool, "maxwait": "12"}] * 2, 1000, "f")
+    assert "2 pools have such waits" in str(several)
     (former,) = pooler_findings("lb", [], 100, "f", 12)
     assert "at a former process of the pooler for 12 s" in former
 

@@ -726,7 +726,8 @@ def pooler_findings(
             f" {shown_name(worst['database'])} wait{'s' if count == 1 else ''} at the pooler, the"
             f" first for {worst['maxwait']} s"
         )
-        hint = f"{activity}: end that, or raise pooler.pool_size"
+        words += f"; {counted(len(late), 'pool')} have such waits" if late[1:] else ""
+        hint = f"{activity}: end that, or raise max_connections, and pooler.pool_size if it is set"
         found.append(Finding(words, "pooler_queue", hint, key="pooler queue"))
     elif former >= POOLER_SECONDS:
         words = f"a client waits at a former process of the pooler for {former:.0f} s"
