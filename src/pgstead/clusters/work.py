@@ -30,6 +30,9 @@ SHUTDOWN_PATIENCE = 120.0
 _NEAR = 32 << 20
 """Bytes of WAL. A standby that keeps up is within two files of the leader."""
 
+_SMALL_FILES = 1 << 20
+"""Bytes. A server's start removes less, and nobody should read that it is being deleted."""
+
 _SIZE = "SELECT sum(pg_database_size(oid))::int8 FROM pg_database"
 _SENT = "SELECT sum(backup_streamed)::int8 FROM pg_stat_progress_basebackup"
 _WAL_END = """
@@ -81,7 +84,7 @@ class ServerWork:
             if written := counters.growth((stage, attempt), work.written):
                 yield Amount(f"{stage}, written", written)
         elif not work.stage and (deleted := counters.countdown(machine, work.size))[0]:
-            yield Amount(f"{machine} {DELETING}", *deleted)
+            yield Amount(f"{machine} {DELETING}", *deleted, is_shown=deleted[0] > _SMALL_FILES)
         if work.disk and work.stage != RUNNING:
             traffic = counters.growth((stage, attempt, "disk"), work.disk)
             yield Amount(f"{stage}, disk", traffic, is_shown=False)
