@@ -87,7 +87,10 @@ def test_pools_that_cannot_fit_are_a_warning() -> None:
     (warning,) = too_large(built(2, {"members": 2, "pooler": {"pool_size": 20}}))
     assert "pool_size 20 for 3 pools at 2 poolers makes 120 connections" in warning
     crowded = built(99)
-    assert "Raise max_connections by at least 22." in too_large(crowded)[0]
+    assert "Raise max_connections to 124 or more." in too_large(crowded)[0]
+    (small,) = too_large(built(17, parameters={"max_connections": 25}))
+    assert "Raise max_connections to 32 or more." in small
+    assert too_large(built(17, parameters={"max_connections": 32})) == []
     assert pooled(crowded)["server_idle_timeout"] == "0.2"
     roomy = built(99, parameters={"max_connections": 122})
     assert (too_large(roomy), pooled(roomy)["server_idle_timeout"]) == ([], "3")

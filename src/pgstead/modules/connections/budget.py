@@ -69,6 +69,15 @@ class Budget:
         """By all applications together. PostgreSQL keeps its reserve free beside `own`."""
         return max(1, self.connections - self.reserved - self.own)
 
+    def connections_for(self, usable: int) -> int:
+        """The `max_connections` that leaves so many, although the reserve may grow with it."""
+        connections = usable + self.own + self.reserved
+        while True:
+            reserve = reserves(own_sessions(USUAL_MEMBERS), connections, for_poolers=True)
+            if connections - self.own - sum(reserve.values()) >= usable:
+                return connections
+            connections += 1
+
     @property
     def per_role(self) -> int:
         """The same for any number of roles above one, so that a new tenant changes no other."""

@@ -132,6 +132,6 @@ def oversized_pools(
             warning = (
                 f"{what} {needed} connections, but max_connections {budget.connections} leaves"
                 f" applications {budget.usable}: clients are refused when too many are busy at"
-                f" once. Raise max_connections by at least {needed - budget.usable}{lower}."
+                f" once. Raise max_connections to {budget.connections_for(needed)} or more{lower}."
             )
             yield key, warning
