@@ -90,7 +90,10 @@ def in_words(difference: Difference) -> str:
     origin = " (changed by hand)" if difference.drift else ""
     if difference.hidden or (kind == "file" and difference.after is None):
         return f"{difference.label}: {_hidden(difference)}{origin}"
-    return f"{difference.label}: {_value(difference.before)} -> {_value(difference.after)}{origin}"
+    before, after = _value(difference.before), _value(difference.after)
+    is_done = difference.before == difference.after
+    change = f"{after} (finishing an interrupted change)" if is_done else f"{before} -> {after}"
+    return f"{difference.label}: {change}{origin}"
 
 
 def _hidden(difference: Difference) -> str:

@@ -7,6 +7,7 @@ import pytest
 from pgstead.engine.apply import refusal
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Action, Phase, Plan
+from pgstead.engine.plan_words import in_words
 from pgstead.engine.resource import Attribute, Observed, Present, Recorded, Resource, Unknown
 from pgstead.errors import SpecError
 from pgstead.machine import OnChange
@@ -175,6 +176,13 @@ def test_what_is_not_wanted_any_more_is_deleted_once_it_can_be_seen() -> None:
 def test_an_interrupted_creation_is_resumed() -> None:
     (change,) = one(FILE, recorded(FILE, "creating"), Present({})).changes
     assert change.action is Action.CREATE
+
+
+def test_a_value_that_an_interrupted_update_has_set_is_not_shown_as_changing() -> None:
+    (change,) = one(FILE, recorded(FILE, "updating", file="old"), Present(FILE.values)).changes
+    assert list(map(in_words, change.differences)) == [
+        "file: new (finishing an interrupted change)"
+    ]
 
 
 def test_what_is_there_but_was_never_recorded_is_made_whole() -> None:
