@@ -162,6 +162,8 @@ def what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None
         "role Büro",
         "database Shop-Archiv, with all its data",
     }
+    with psycopg.connect(stack.dsn("--admin"), dbname="Shop-Archiv"):
+        assert "inspect activity --all" in stack.run("up", "--yes", code=1).stderr
     stack.up()
     assert stack.plan() == {}
     assert not ask(stack, "select 1 from pg_database where datname = 'Shop-Archiv'", "--admin")

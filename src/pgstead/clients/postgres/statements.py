@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 BUSY_CONNECT_SECONDS = 15
 FIRST_TO_CHECK_CLIENTS = 140000
 DUPLICATE = ("42710", "42P04")
+IN_USE = "55006"
 
 
 class AlreadyExists(ClientError):
@@ -166,5 +167,8 @@ class Statements:
             raise self._error(error) from None
 
     def _error(self, error: psycopg.Error) -> ClientError:
+        if error.sqlstate == IN_USE and "accessed by other users" in str(error):
+            hint = "`pgstead inspect activity --all` lists their sessions: end those, and try again"
+            return ClientError(f"{self._login}: {first_line(error)}", hint=hint)
         kind = AlreadyExists if error.sqlstate in DUPLICATE else ClientError
         return kind(f"{self._login}: {first_line(error)}")
