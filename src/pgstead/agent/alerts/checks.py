@@ -384,7 +384,7 @@ def _check_databases(server: CheckedServer) -> Iterator[Finding]:
         yield Finding(f"{key} cannot be used: {harmless(why)}", "database", hint, key=key)
     unvisited = (name for name, one in contents.items() if one is None and name not in unusable)
     if unseen := [shown_name(name) for name in unvisited]:
-        words = f"indexes and sequences were not checked in database {some(unseen, 3)}"
+        words = f"tables, indexes and sequences were not checked in database {some(unseen, 3)}"
         yield Finding(f"{words}: {_NO_TIME}", UNCHECKED, key="contents", severity=NOTICE)
     for name, one in contents.items():
         if one is not None:
