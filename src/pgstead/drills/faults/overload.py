@@ -21,9 +21,9 @@ SELECT current_setting('max_connections')::int - count(*)
   - current_setting('superuser_reserved_connections')::int
 FROM pg_stat_activity WHERE backend_type = 'client backend'"""
 
-_COMPUTE = f"""DO $$ BEGIN
-WHILE clock_timestamp() < statement_timestamp() + interval '{LASTS} s' LOOP END LOOP;
-END $$"""
+# A loop in PL/pgSQL would take a snapshot in each turn, and so keep all commits from their lock.
+_COMPUTE = f"""SELECT FROM (SELECT generate_series(1, 1e15::bigint)) AS numbers
+WHERE clock_timestamp() > statement_timestamp() + interval '{LASTS} s' LIMIT 1"""  # noqa: S608
 
 _END_QUERIES = f"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity
@@ -51,7 +51,7 @@ def overload(cluster: DrilledCluster, member: str) -> Struck:
         opened.enter_context(suppress(ClientError))  # the queries then end by themselves
         opened.callback(control.rows, _END_QUERIES)
         for session in sessions:
-            session.rows("SET statement_timeout = 0")
+            session.rows("SET statement_timeout = 0; SET jit = off")
         for session in sessions:
             session.begin(_COMPUTE)
         clients = [threading.Thread(target=log_in) for _ in range(queries // QUERIES_PER_LOGIN)]
