@@ -12,6 +12,7 @@ from typing import TypeVar
 from pgstead.agent.daemon.keys import HOLD_KEY
 from pgstead.agent.hosts.disks import quoted
 from pgstead.computer import require_linux
+from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.lock import holder_of, is_free, lock
 from pgstead.engine.state.store import State
 from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
@@ -170,7 +171,7 @@ def _switch(platform: Platform) -> SwitchesHosts:
 class StateHold:
     """The lock file next to the state, and for a command on another computer the stack's lock.
 
-    That lock counts only while the command `holds_cluster`, which it says in etcd.
+    That lock, also one that is lent, counts only while the command `holds_cluster` in etcd.
     """
 
     state: State
@@ -182,9 +183,10 @@ class StateHold:
         return self.file.holder() or self._locked()
 
     def _locked(self) -> str:
-        if is_free(self.state) or not self.holds_cluster():
+        lending = [command.holder for command in long_commands(self.state)]
+        if (is_free(self.state) and not lending) or not self.holds_cluster():
             return ""
-        holder = holder_of(self.state)
+        holder = holder_of(self.state) or next(iter(lending), None)
         return "" if holder and holder.command == DRILL else str(holder or "another command")
 
     @contextmanager

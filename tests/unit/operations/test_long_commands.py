@@ -8,10 +8,12 @@ import pytest
 from pgstead.engine.resource import Recorded
 from pgstead.engine.state.lock import is_free, lock
 from pgstead.errors import Refused, StateError
+from pgstead.operations.sentinel import StateHold
 from pgstead.operations.session import open_session
 from pgstead.operations.session.commands import REPAIRS
 from pgstead.operations.state import transfer
 from pgstead.operations.up import up
+from pgstead.sentinel.lock import FileHold
 from pgstead.waiting import wait
 from support.asking import ASKING
 from support.records import released_record
@@ -51,6 +53,16 @@ def test_only_repairs_run_beside_a_long_step(file: Path) -> None:
     with open_session(file) as looking:
         assert looking.is_idle
         assert looking.state.journal() == {}
+
+
+def test_a_sentinel_elsewhere_keeps_a_hold_while_the_lock_is_lent(file: Path) -> None:
+    own = FileHold(file.with_name("sentinel.hold"))
+    with open_session(file) as watching:
+        held, unheld = (StateHold(watching.state, own, lambda on=on: on) for on in (True, False))
+        with open_session(file, command="import") as importing, importing.unlocked():
+            assert "`import`" in held.holder()
+            assert unheld.holder() == ""
+        assert held.holder() == ""
 
 
 def test_a_failover_runs_beside_two_long_steps(file: Path) -> None:
