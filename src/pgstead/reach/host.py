@@ -200,7 +200,7 @@ class HostConnection:
                     f"{where} {what.format(user=user, keys=', '.join(keys) or 'no key file')}",
                     hint=hint.format(by_hand=by_hand, destination=self.destination),
                 )
-        reason = tail(said, 2) or "ssh says nothing"
+        reason = tail(said, 2) or "the connection was lost"
         hint = f"try it by hand: {by_hand}"
         return Unreachable(f"{where} cannot be reached: {reason}", hint=hint)
 

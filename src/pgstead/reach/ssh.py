@@ -202,7 +202,7 @@ def connection_error(target: SshTarget, said: str) -> PlatformError:
         if re.search(pattern, said):
             return PlatformError(f"{where} {what}", hint=hint.format(target=target))
     return PlatformError(
-        f"{where} cannot be reached by ssh: {tail(said, 2) or 'ssh says nothing'}",
+        f"{where} cannot be reached by ssh: {tail(said, 2) or 'the connection was lost'}",
         hint="look at the machine's console, and at the network between here and there",
     )
 

@@ -101,7 +101,7 @@ def test_others_than_root_become_root_without_a_question() -> None:
         ('Load key "id": invalid format', "the identity file cannot be used"),
         ("ssh: connect to host 10.0.0.5 port 22: No route to host", "No route to host"),
         ("Connection timed out during banner exchange", "during banner exchange"),
-        ("", "ssh says nothing"),
+        ("", "the connection was lost"),
     ],
 )
 def test_what_ssh_says_becomes_an_error_with_the_place(
