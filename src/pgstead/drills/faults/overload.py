@@ -23,7 +23,7 @@ FROM pg_stat_activity WHERE backend_type = 'client backend'"""
 
 # A loop in PL/pgSQL would take a snapshot in each turn, and so keep all commits from their lock.
 _COMPUTE = f"""SELECT FROM (SELECT generate_series(1, 1e15::bigint)) AS numbers
-WHERE clock_timestamp() > statement_timestamp() + interval '{LASTS} s' LIMIT 1"""  # noqa: S608
+WHERE clock_timestamp() > statement_timestamp() + interval '{LASTS} s' LIMIT 1"""
 
 _END_QUERIES = f"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity
