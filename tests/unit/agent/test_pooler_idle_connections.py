@@ -15,7 +15,7 @@ def settings(timeout: str, per_database: int = 80, per_role: int = 60) -> dict[s
 
 
 def pools(count: int, connections: int = 1) -> list[dict[str, str]]:
-    pool = {"cl_active": "1", "sv_idle": str(connections), "sv_login": "0", "maxwait": "0"}
+    pool = {"cl_active": "1", "sv_idle": str(connections), "cl_waiting": "0", "maxwait": "0"}
     return [{"database": f"tenant{number}", **pool} for number in range(count)]
 
 
@@ -43,9 +43,12 @@ def test_a_burst_shortens_the_timeout_step_by_step() -> None:
     assert timeouts == ["0.2", "60", "12", "60", "12", "3", "0.2"]
 
 
-def test_a_nearly_full_server_gets_them_back_at_once(keeping: IdleConnections) -> None:
-    logging_in = [{**pool, "sv_login": "1"} for pool in pools(41)]
-    assert keeping.commands(settings("60"), logging_in, []) == [GIVE_BACK]
+@pytest.mark.parametrize(("count", "seconds"), [(41, "0"), (36, "1")])
+def test_waiting_clients_that_may_fill_the_server_get_them_back_at_once(
+    keeping: IdleConnections, count: int, seconds: str
+) -> None:
+    waiting = [{**pool, "cl_waiting": "1", "maxwait": seconds} for pool in pools(count)]
+    assert keeping.commands(settings("60"), waiting, []) == [GIVE_BACK]
 
 
 def test_it_looks_until_the_short_timeout_is_back(keeping: IdleConnections) -> None:
@@ -56,7 +59,7 @@ def test_it_looks_until_the_short_timeout_is_back(keeping: IdleConnections) -> N
 
 
 def test_a_database_is_closed_only_without_clients_and_requests(keeping: IdleConnections) -> None:
-    left = {"database": 'a "b"', "sv_login": "0", "sv_idle": "1", "maxwait": "0"}
+    left = {"database": 'a "b"', "cl_waiting": "0", "sv_idle": "1", "maxwait": "0"}
     assert deserted_databases([*pools(2), left]) == {'a "b"'}
     assert deserted_databases([left, {**left, "cl_active": "1"}]) == set()
 

@@ -55,10 +55,13 @@ class IdleConnections:
             self._usual = timeout
         share = int(settings["max_db_connections"]) or int(settings["max_user_connections"])
         room = share * 7 // 8
-        taken = count_pools(pools)[1] + sum(int(pool["sv_login"]) for pool in pools)
+        _, connections, longest_wait = count_pools(pools)
+        # While logins are slow, nearly each client that waits gets a connection of its own.
+        taken = connections + sum(int(pool["cl_waiting"]) for pool in pools)
+        is_nearly_full = taken > (room if longest_wait else share)
         # The console does not take every name of a database.
         is_left_open = max(looks.values(), default=0) > _LOOKS_UNTIL_CLOSED
-        if is_left_open or taken > share or not MANY_POOLS <= _pools_in_use(pools) <= room:
+        if is_left_open or is_nearly_full or not MANY_POOLS <= _pools_in_use(pools) <= room:
             wanted = self._usual
         elif taken <= room:
             wanted = _LONGER[0]

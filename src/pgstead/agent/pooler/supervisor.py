@@ -172,12 +172,12 @@ class Process:
         pools = [pool for pool in pools if pool["database"] != PASSWORD_CHECK]
         if not self.idle.needs_look(pools):
             return
-        settings = {row["key"]: row["value"] for row in await self.ask("SHOW CONFIG", 1.0)}
+        settings = {row["key"]: row["value"] for row in await self.ask("SHOW CONFIG")}
         names = deserted_databases(pools)
-        servers = await self.ask("SHOW SERVERS", 1.0) if names else []
+        servers = await self.ask("SHOW SERVERS") if names else []
         deserted = [server for server in servers if server["database"] in names]
         for command in self.idle.commands(settings, pools, deserted) if settings else ():
-            await self.ask(command, 1.0)
+            await self.ask(command)
 
     async def connect_password_check(self, pools: list[dict[str, str]]) -> None:
         """Get its connection back after a failover or a pause, before the pools fill the server.
@@ -408,7 +408,7 @@ class Supervisor:
         for one in self.processes[:-1]:
             await one.tend_idle_connections([])
         for one in self.processes[-1:]:
-            if pools := await one.ask("SHOW POOLS", 1.0):
+            if pools := await one.ask("SHOW POOLS"):
                 if one.looks_up_passwords:
                     self._begin(one.connect_password_check(pools))
                 await one.tend_idle_connections(pools)
