@@ -4,69 +4,56 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.agent.pooler.idle_connections import IdleConnections, deserted_databases
+from pgstead.agent.pooler.idle_connections import SHEDDING, IdleConnections, deserted_databases
+from pgstead.agent.pooler.room import Room
 
-KEEP, GIVE_BACK = "SET server_idle_timeout = '60'", "SET server_idle_timeout = '3'"
-
-
-def settings(timeout: str, per_database: int = 80, per_role: int = 60) -> dict[str, str]:
-    limits = {"max_db_connections": str(per_database), "max_user_connections": str(per_role)}
-    return {"server_idle_timeout": timeout, **limits}
+ROOM = Room(limit=100, others=8)
 
 
 def pools(count: int, connections: int = 1) -> list[dict[str, str]]:
-    pool = {"cl_active": "1", "sv_idle": str(connections), "cl_waiting": "0", "maxwait": "0"}
+    pool = {"cl_active": "1", "sv_idle": str(connections), "maxwait": "0"}
+    pool |= dict.fromkeys(("cl_waiting", "sv_login", "sv_tested"), "0")
     return [{"database": f"tenant{number}", **pool} for number in range(count)]
 
 
-@pytest.fixture
-def keeping() -> IdleConnections:
-    idle = IdleConnections()
-    assert idle.commands(settings("3"), pools(70), []) == [KEEP]
-    assert idle.commands(settings("60"), pools(70), []) == []
-    return idle
+@pytest.mark.parametrize(
+    ("count", "room", "timeout"),
+    [
+        (9, ROOM, "3"),
+        (10, ROOM, "60"),
+        (70, ROOM, "60"),
+        (71, ROOM, "3"),
+        (40, Room(limit=100, others=50), "3"),
+        (10, None, "3"),
+    ],
+)
+def test_many_pools_keep_them_if_all_fit(count: int, room: Room | None, timeout: str) -> None:
+    assert IdleConnections().timeout("3", "3", pools(count, connections=0), room) == timeout
 
 
-def test_few_pools_are_left_alone_and_so_are_more_than_fit() -> None:
-    idle = IdleConnections()
-    assert not idle.needs_look(pools(9))
-    assert idle.commands(settings("3"), pools(71, connections=0), []) == []
-    assert idle.commands(settings("3", 0), pools(53), []) == []
-    assert idle.commands(settings("3", 0, 0), pools(10), []) == []
-
-
-def test_a_burst_shortens_the_timeout_step_by_step() -> None:
+def test_a_burst_shortens_the_timeout_only_step_by_step() -> None:
     idle, timeouts = IdleConnections(), ["0.2"]
     for connections in (1, 2, 1, 2, 2, 2, 2):
-        commands = idle.commands(settings(timeouts[-1]), pools(36, connections), [])
-        timeouts += [command.split("'")[1] for command in commands]
-    assert timeouts == ["0.2", "60", "12", "60", "12", "3", "0.2"]
+        timeouts.append(idle.timeout("0.2", timeouts[-1], pools(44, connections), ROOM))
+    assert timeouts == ["0.2", "60", "12", "60", "12", "3", "0.2", "0.2"]
 
 
-@pytest.mark.parametrize(("count", "seconds"), [(41, "0"), (36, "1")])
-def test_waiting_clients_that_may_fill_the_server_get_them_back_at_once(
-    keeping: IdleConnections, count: int, seconds: str
-) -> None:
-    waiting = [{**pool, "cl_waiting": "1", "maxwait": seconds} for pool in pools(count)]
-    assert keeping.commands(settings("60"), waiting, []) == [GIVE_BACK]
+def test_a_handover_s_timeout_stays_for_one_look_each_time() -> None:
+    idle = IdleConnections()
+    timeouts = [idle.timeout("3", SHEDDING, pools(20), ROOM) for _ in range(4)]
+    assert timeouts == [SHEDDING, "60"] * 2
 
 
-def test_it_looks_until_the_short_timeout_is_back(keeping: IdleConnections) -> None:
-    assert keeping.commands(settings("60"), [], []) == [GIVE_BACK]
-    assert keeping.needs_look([])
-    assert keeping.commands(settings("3"), [], []) == []
-    assert not keeping.needs_look([])
-
-
-def test_a_database_is_closed_only_without_clients_and_requests(keeping: IdleConnections) -> None:
-    left = {"database": 'a "b"', "cl_waiting": "0", "sv_idle": "1", "maxwait": "0"}
-    assert deserted_databases([*pools(2), left]) == {'a "b"'}
+def test_a_database_is_closed_only_without_clients_and_requests() -> None:
+    idle = IdleConnections()
+    left = {**pools(1)[0], "database": "left", "cl_active": "0"}
+    assert deserted_databases([*pools(2), left]) == {"left"}
     assert deserted_databases([left, {**left, "cl_active": "1"}]) == set()
 
-    def look(request_time: int) -> list[str]:
-        servers = [{"database": 'a "b"', "request_time": str(request_time)}]
-        return keeping.commands(settings("60"), [*pools(20), left], servers)
+    def look(request_time: int) -> tuple[list[str], str]:
+        closed = idle.to_close([{"database": "left", "request_time": str(request_time)}])
+        return closed, idle.timeout("3", "60", [*pools(20), left], ROOM)
 
-    assert [look(time) for time in (1, 2, 2, 3, 3)] == [[]] * 5
-    assert look(3) == ['RECONNECT "a ""b"""']
-    assert look(3) == [GIVE_BACK]
+    assert [look(time) for time in (1, 2, 2, 3, 3)] == [([], "60")] * 5
+    assert look(3) == (["left"], "60")
+    assert look(3) == ([], "3")

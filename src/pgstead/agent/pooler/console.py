@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
+
+Rows = Sequence[Mapping[str, str]]
+
+PASSWORD_CHECK = "pgstead_password_check"  # noqa: S105 - a name
+"""PgBouncer's name for the database in which it looks up passwords."""
 
 REPORT = "syslog_ident"
 """The setting into which `supervisor.py` writes `Former`. It has no effect without `syslog`."""

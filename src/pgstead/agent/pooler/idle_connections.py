@@ -2,24 +2,23 @@
 
 PgBouncer's file has a short `server_idle_timeout`, which soon frees connections for others and for
 DROP DATABASE. But with hundreds of tenants that are mostly idle, nearly every transaction would
-then need a login, and those alone would fill a processor. A reload brings the file's value back.
+then need a login, and those alone would fill a processor.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from pgstead.agent.pooler.console import Rows, count_pools
+from pgstead.agent.pooler.room import Room, held
 
-from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.pooler.console import count_pools
+IDLE_TIMEOUT = "server_idle_timeout"
 
-Rows = Sequence[Mapping[str, str]]
-
-_TIMEOUT = "server_idle_timeout"
-
-_LONGER = ("60", "12", "3")
+LONGER = ("60", "12", "3")
 """Seconds. Each look that finds too many connections takes the next, and at last the file's."""
 
-MANY_POOLS = 10
+SHEDDING = "0.5"
+"""What a handover sets for a moment before its pause. It stays until the second look."""
+
+_MANY_POOLS = 10
 """With clients. The logins of fewer cost little."""
 
 _LOOKS_UNTIL_CLOSED = 3
@@ -38,44 +37,20 @@ def deserted_databases(pools: Rows) -> set[str]:
 
 
 class IdleConnections:
-    """Of one process."""
+    """Of one process. Each look asks `to_close`, and then `timeout`."""
 
     def __init__(self) -> None:
-        self._usual = ""
-        """The file's timeout, while it may be replaced."""
         self._unused: dict[str, tuple[set[str], int]] = {}
+        self._is_shedding = False
 
-    def needs_look(self, pools: Rows) -> bool:
-        return bool(self._usual) or _pools_in_use(pools) >= MANY_POOLS
+    def has_many(self, pools: Rows) -> bool:
+        return _pools_in_use(pools) >= _MANY_POOLS
 
-    def commands(self, settings: Mapping[str, str], pools: Rows, deserted: Rows) -> list[str]:
-        """For its console. `deserted` are the rows of SHOW SERVERS for the `deserted_databases`."""
-        timeout, looks = settings[_TIMEOUT], self._count_looks(deserted)
-        if timeout not in _LONGER or not self._usual:
-            self._usual = timeout
-        share = int(settings["max_db_connections"]) or int(settings["max_user_connections"])
-        room = share * 7 // 8
-        _, connections, longest_wait = count_pools(pools)
-        # While logins are slow, nearly each client that waits gets a connection of its own.
-        taken = connections + sum(int(pool["cl_waiting"]) for pool in pools)
-        is_nearly_full = taken > (room if longest_wait else share)
-        # The console does not take every name of a database.
-        is_left_open = max(looks.values(), default=0) > _LOOKS_UNTIL_CLOSED
-        if is_left_open or is_nearly_full or not MANY_POOLS <= _pools_in_use(pools) <= room:
-            wanted = self._usual
-        elif taken <= room:
-            wanted = _LONGER[0]
-        else:
-            wanted = dict(zip(_LONGER, _LONGER[1:])).get(timeout, self._usual)
-        if timeout == wanted == self._usual:
-            self._usual = ""
-            return []
-        closing = (name for name, count in looks.items() if count == _LOOKS_UNTIL_CLOSED)
-        commands = [f"RECONNECT {quote_ident(name)}" for name in closing]
-        return commands if timeout == wanted else [*commands, f"SET {_TIMEOUT} = '{wanted}'"]
+    def to_close(self, deserted: Rows) -> list[str]:
+        """The databases that had no request in some looks, from SHOW SERVERS for the deserted.
 
-    def _count_looks(self, deserted: Rows) -> dict[str, int]:
-        """Those in a row without a request: clients that connect for each are seldom seen."""
+        Clients that connect for each request are seldom seen themselves.
+        """
         requests: dict[str, set[str]] = {}
         for server in deserted:
             requests.setdefault(server["database"], set()).add(server["request_time"])
@@ -83,4 +58,22 @@ class IdleConnections:
         for name, times in requests.items():
             earlier, looks = before.get(name, (set(), 0))
             self._unused[name] = (times, looks + 1 if times <= earlier else 1)
-        return {name: looks for name, (_, looks) in self._unused.items()}
+        return [name for name, (_, looks) in self._unused.items() if looks == _LOOKS_UNTIL_CLOSED]
+
+    def timeout(self, usual: str, now: str, pools: Rows, room: Room | None) -> str:
+        """The one that follows `now`; the file has the `usual` one.
+
+        If a burst made it short at once, all pools would log in together, and that is the next
+        burst. So pools first become smaller (`pool_sizes.py`), and it shortens step by step.
+        """
+        self._is_shedding = now == SHEDDING and not self._is_shedding
+        if self._is_shedding:
+            return now
+        # The console does not take every name of a database.
+        is_left_open = any(looks > _LOOKS_UNTIL_CLOSED for _, looks in self._unused.values())
+        if room is None or is_left_open or not self.has_many(pools):
+            return usual
+        is_nearly_full = sum(map(held, pools)) > (room.share + room.size) // 2
+        if is_nearly_full or _pools_in_use(pools) > room.share * 7 // 8:
+            return {SHEDDING: LONGER[1], **dict(zip(LONGER, LONGER[1:]))}.get(now, usual)
+        return LONGER[0]

@@ -33,8 +33,11 @@ from itertools import cycle
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.pooler.console import REPORT, Former, count_pools, is_logging_in
-from pgstead.agent.pooler.idle_connections import IdleConnections, deserted_databases
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.pooler.console import PASSWORD_CHECK, REPORT, Former, count_pools, is_logging_in
+from pgstead.agent.pooler.idle_connections import IDLE_TIMEOUT, IdleConnections, deserted_databases
+from pgstead.agent.pooler.pool_sizes import FEW_CONNECTIONS, pool_sizes
+from pgstead.agent.pooler.room import RoomGauge
 
 CONTROL = "supervisor"
 """The socket below RUN. It reads a line, `ALWAYS` or empty, and answers when all is renewed."""
@@ -43,11 +46,9 @@ ALWAYS = "always"
 LOGIN_SECONDS = 60
 """How long clients wait for a leader. After that, new transactions fail until there is one."""
 
-PASSWORD_CHECK = "pgstead_password_check"  # noqa: S105 - a name
-"""PgBouncer's name for the database in which it looks up passwords."""
-
 _ANSWER_SECONDS = 30.0
 _AT_START = re.compile(r"^(listen_addr|listen_port|pkt_buf) = (.*)$", re.MULTILINE)
+_SETTING = re.compile(r"^(\w+) = (.*)$", re.MULTILINE)
 _CONSOLE = ".s.PGSQL.1"
 _PEER_IDS = range(1, 16384)
 _SO_ATTACH_REUSEPORT_CBPF, _BPF_RETURN = 51, 6
@@ -110,7 +111,9 @@ class Process:
         self.folder, self.sockets = folder, sockets
         self.keeps_sessions = self.looks_up_passwords = self.was_unused = False
         self.pausing: asyncio.Task[None] | None = None
-        self.reloading, self.idle = asyncio.Lock(), IdleConnections()
+        self.reloading = asyncio.Lock()
+        self.idle, self.gauge = IdleConnections(), RoomGauge(folder)
+        self.differs_from_files = False
         self.events, telling = os.pipe()
         with socket.socket(socket.AF_UNIX) as console:
             console.bind(str(folder / _CONSOLE))
@@ -167,17 +170,35 @@ class Process:
         before, self.was_unused = self.was_unused, lists.get("used_clients") == "1"
         return before and self.was_unused
 
-    async def tend_idle_connections(self, pools: list[dict[str, str]]) -> None:
-        """Without `pools`, it keeps none."""
-        pools = [pool for pool in pools if pool["database"] != PASSWORD_CHECK]
-        if not self.idle.needs_look(pools):
+    async def fit_pools(self, file: Path, pools: list[dict[str, str]]) -> None:
+        """Fit their sizes and their unused connections to the server's room.
+
+        Without `pools`, and after a reload, it has the values of its `file` again.
+        """
+        pools = [pool for pool in pools if pool["database"] not in ("pgbouncer", PASSWORD_CHECK)]
+        is_busy = count_pools(pools)[1] >= FEW_CONNECTIONS or self.idle.has_many(pools)
+        if self.keeps_sessions or not (is_busy or self.differs_from_files):
             return
         settings = {row["key"]: row["value"] for row in await self.ask("SHOW CONFIG")}
-        names = deserted_databases(pools)
+        files = _read_settings(file, file.with_name("transaction.ini"))
+        if not settings or IDLE_TIMEOUT not in files:
+            return
+        room = None
+        if pools and self.looks_up_passwords:
+            room = await self.gauge.read(settings["auth_file"], pools)
+        names = deserted_databases(pools) if settings[IDLE_TIMEOUT] != files[IDLE_TIMEOUT] else ()
         servers = await self.ask("SHOW SERVERS") if names else []
-        deserted = [server for server in servers if server["database"] in names]
-        for command in self.idle.commands(settings, pools, deserted) if settings else ():
-            await self.ask(command)
+        for name in self.idle.to_close([row for row in servers if row["database"] in names]):
+            await self.ask(f"RECONNECT {quote_ident(name)}")
+        timeout = self.idle.timeout(files[IDLE_TIMEOUT], settings[IDLE_TIMEOUT], pools, room)
+        sizes = pool_sizes(files, pools, room, keeps_idle=timeout != files[IDLE_TIMEOUT])
+        wanted = {**sizes, IDLE_TIMEOUT: timeout}
+        for name, value in wanted.items():
+            if value != settings[name]:
+                await self.ask(f"SET {name} = '{value}'")
+        self.differs_from_files = any(
+            {value, settings[name]} != {files[name]} for name, value in wanted.items()
+        )
 
     async def connect_password_check(self, pools: list[dict[str, str]]) -> None:
         """Get its connection back after a failover or a pause, before the pools fill the server.
@@ -189,6 +210,13 @@ class Process:
         if count_pools(pools)[1] and not (any(count_pools(own)) or is_logging_in(own)):
             with suppress(OSError, asyncio.TimeoutError):
                 await asyncio.wait_for(_begin_login(self.folder / _CONSOLE), _ANSWER_SECONDS)
+
+
+def _read_settings(*files: Path) -> dict[str, str]:
+    """Empty if a file cannot be read."""
+    with suppress(OSError):
+        return dict(_SETTING.findall("".join(file.read_text() for file in files)))
+    return {}
 
 
 def _startup(name: str) -> bytes:
@@ -405,13 +433,15 @@ class Supervisor:
         async with self.renewing:
             self._direct()
         await self._report()
-        for one in self.processes[:-1]:
-            await one.tend_idle_connections([])
-        for one in self.processes[-1:]:
-            if pools := await one.ask("SHOW POOLS"):
-                if one.looks_up_passwords:
-                    self._begin(one.connect_password_check(pools))
-                await one.tend_idle_connections(pools)
+        # PgBouncer would end with this process, and a later version may have other columns.
+        with suppress(KeyError, ValueError):
+            for one in self.processes[:-1]:
+                await one.fit_pools(self.settings, [])
+            for one in self.processes[-1:]:
+                if pools := await one.ask("SHOW POOLS"):
+                    if one.looks_up_passwords:
+                        self._begin(one.connect_password_check(pools))
+                    await one.fit_pools(self.settings, pools)
 
     async def _report(self, *, last: bool = False) -> None:
         """Write into the newest process what the others have. A reload erases it."""

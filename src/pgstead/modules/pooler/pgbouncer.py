@@ -12,7 +12,8 @@ from typing import Final
 
 from pgstead import agent
 from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.pooler.supervisor import LOGIN_SECONDS, PASSWORD_CHECK
+from pgstead.agent.pooler.console import PASSWORD_CHECK
+from pgstead.agent.pooler.supervisor import LOGIN_SECONDS
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
