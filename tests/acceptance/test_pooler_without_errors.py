@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any
@@ -20,6 +21,7 @@ import psutil
 import psycopg
 import pytest
 
+from pgstead.agent.pooler.console import count_pools
 from pgstead.clients import pgbouncer
 from pgstead.clients.postgres import Login
 from pgstead.errors import ClientError
@@ -44,6 +46,9 @@ def platform(request: pytest.FixtureRequest, folder: Path) -> dict[str, Any]:
         (folder / request.param).mkdir(mode=0o755)
         binaries["pgbouncer"] = str(debian.pgbouncer(request.param, folder / request.param))
     return {"kind": "local", "binaries": binaries}
+
+
+only_newer = pytest.mark.parametrize("platform", ["sid", "trixie"], indirect=True)
 
 
 def is_newer(platform: dict[str, Any]) -> bool:
@@ -146,6 +151,37 @@ def test_changes_and_a_later_switchover_give_no_error(
     eventually(lambda: len(poolers(stack)) == 1, 30)
 
 
+@only_newer
+def test_many_tenants_are_moved_before_and_after_a_switchover_s_pause(stack: Stack) -> None:
+    names = [f"tenant{number}" for number in range(12)]
+    edit(stack, postgres={"databases": {name: {"owner": "app"} for name in names}})
+    stack.up()
+    stack.becomes_whole()
+    roles = stack.roles()
+    leader, standby = sorted(roles, key=lambda member: roles[member] != "leader")
+    sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname LIKE 'tenant%'"
+    with ExitStack() as opened:
+        connect = partial(psycopg.connect, stack.dsn("--pooled"), autocommit=True)
+        clients = [opened.enter_context(connect(dbname=name)) for name in names]
+        kept = f"{sessions} AND state_change < now() - interval '4 s'"
+        eventually(lambda: members(stack).one(leader, kept) == len(names), 30)
+        watcher = opened.enter_context(psycopg.connect(stack.dsn("--admin"), autocommit=True))
+        switchover = opened.enter_context(ThreadPoolExecutor()).submit(
+            stack.run, "switchover", str(stack.file), "--yes"
+        )
+        eventually(lambda: watcher.execute(sessions).fetchone() == (0,), 60)
+        assert clients[0].execute("SELECT inet_server_addr()").fetchone() == (
+            watcher.execute("SELECT inet_server_addr()").fetchone()
+        )  # the old leader still serves
+        switchover.result()
+        cached = (
+            "SELECT count(*) FROM pg_database WHERE datname LIKE 'tenant%'"
+            " AND (pg_stat_file('base/' || oid || '/pg_internal.init', true)).size > 0"
+        )
+        assert members(stack).one(standby, cached) == len(names)
+        assert [client.execute("SELECT 1").fetchone() for client in clients] == [(1,)] * len(names)
+
+
 def test_a_new_haproxy_ends_no_session(stack: Stack, platform: dict[str, Any]) -> None:
     stack.becomes_whole()
     program = Path(platform["binaries"]["haproxy"])
@@ -176,6 +212,35 @@ def console_login(server: Stack) -> Login:
         one = session.machines[0].membership
     assert isinstance(one, StandaloneServer)
     return Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.ca)
+
+
+@only_newer
+def test_several_locked_tenants_leave_room_for_another(server: Stack) -> None:
+    locked, login = ("till", "blog", "wiki"), {"password": "a-long-password"}
+    tenants = {"roles": dict.fromkeys(locked, login), "databases": {name: {} for name in locked}}
+    edit(server, modules={"db": tenants})
+    server.up()
+    pooled, direct = server.dsn("--pooled"), server.dsn("--admin")
+    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
+    with pgbouncer.console(console_login(server)) as console:
+        with ExitStack() as opened:
+            for name in locked:
+                migration = opened.enter_context(psycopg.connect(direct, dbname=name))
+                migration.execute("CREATE TABLE orders (); GRANT SELECT ON orders TO public")
+                migration.commit()
+                migration.execute("LOCK TABLE orders")
+            clients = [
+                psycopg.connect(pooled, user=name, dbname=name, **login) for name in locked * 50
+            ]
+            for client in clients:
+                opened.callback(client.close)
+                client.pgconn.send_query(b"TABLE orders")
+            # The pools take their reserve after 3 s.
+            eventually(lambda: count_pools(console.ask("SHOW POOLS"))[2] > 7, 60)
+            with psycopg.connect(pooled, user="shop", dbname="shop") as other:
+                assert other.execute("SELECT 1").fetchone() == (1,)
+            assert migration.execute(waiting).fetchall()[0][0] > 60
+        eventually(lambda: console.settings()["default_pool_size"] == "20", 60)
 
 
 def test_a_reload_is_enough_for_the_size_of_the_pools(server: Stack) -> None:

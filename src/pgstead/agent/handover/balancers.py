@@ -10,7 +10,7 @@ from typing import Any
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.daemon.member import LocalMember, endpoint_of
 from pgstead.agent.daemon.web import WebLink
-from pgstead.agent.handover.poolers import Pooler
+from pgstead.agent.handover.poolers import SETTLING_SECONDS, Pooler
 
 _LOGIN_SECONDS, _ANSWER_SECONDS = 3.0, 0.5
 
@@ -69,6 +69,10 @@ class Balancers:
         """Renew the connections, after a long wait or a pause that was given up."""
         parts: list[_Haproxy | Pooler] = [*self._haproxies.values(), *self._poolers.values()]
         _all([part.prepare for part in parts], _LOGIN_SECONDS)
+
+    def shed(self) -> None:
+        """Have the poolers close their unused connections, while their clients go on."""
+        _all([pooler.shed for pooler in self._poolers.values()], SETTLING_SECONDS + _LOGIN_SECONDS)
 
     def pause(self, seconds: float) -> bool:
         """Pause the poolers; whether their transactions have ended within that time."""

@@ -47,7 +47,7 @@ from pgstead.agent.failover.succession import nominee
 from pgstead.agent.failover.wal_reports import read_wal_reports
 from pgstead.agent.handover.balancers import Balancers
 from pgstead.agent.handover.hooks import STOP_HOOK, Hook
-from pgstead.agent.handover.successor import guard_ahead
+from pgstead.agent.handover.successor import guard_ahead, warm_databases
 from pgstead.agent.postgres.standby_settings import MEMBER_NAME
 from pgstead.agent.postgres.transactions import transactions_older_than
 
@@ -226,6 +226,10 @@ class Handover:
             if self._began or time.monotonic() - began > 1:
                 ask_all(SqlSession(self._member).rows, ["CHECKPOINT"], 3.0)
                 self._balancers.prepare()
+            shedding = threading.Thread(target=self._balancers.shed, daemon=True)
+            shedding.start()
+            while shedding.is_alive() and hook.holds():
+                shedding.join(0.5)
             since = self._began = time.monotonic()
             if not hook.holds() or self._balancers.pause(seconds):
                 return
@@ -341,15 +345,17 @@ def _has_stop_hook(configuration: Path, data: str) -> bool:
 def carry_out(file: str, request: Mapping[str, Any]) -> dict[str, object]:
     """A `trial` changes nothing: it says which poolers this machine can pause, if it can act.
 
-    With `guard_seconds`, this is the successor's machine.
+    With `warm_seconds` or `guard_seconds`, this is the successor's machine.
     """
     settings = json.loads(Path(file).read_bytes())
     member = member_from(settings["member"])
     os.environ.clear()  # libpq would read root's files, or take the operator's settings
     os.environ["HOME"] = member.sockets
-    if "guard_seconds" in request:
+    if request.keys() & {"warm_seconds", "guard_seconds"}:
         program = (f"{os.path.dirname(sys.argv[0])}/pre_promote.py", file)
-        if os.path.exists(program[0]):
+        if "warm_seconds" in request:
+            warm_databases(member, request["warm_seconds"])
+        elif os.path.exists(program[0]):
             guard_ahead(member, roster_from(settings["roster"]), program, request["guard_seconds"])
         return {}
     balancers = Balancers(member, request["balancers"], settings.get("pooler_password", ""))

@@ -6,17 +6,24 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 
-from pgstead.agent.common.wait import wait_until
+from pgstead.agent.common.wait import wait_for_zero, wait_until
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.pooler.console import former_processes, is_logging_in
+from pgstead.agent.pooler.console import former_processes
+from pgstead.agent.pooler.idle_connections import IDLE_TIMEOUT, LONGER, SHEDDING
 
 _CONSOLE = "pgbouncer"
 """The name of the console's database, and of its user."""
 
 _POLL_SECONDS = 0.005
-_LOGIN_SECONDS = 0.1
+_LOGIN_SECONDS = 0.5
 _FORMER_SECONDS = 10.0
+
+_CLOSING_SECONDS = 0.5
+"""For the next unused connection to end. PgBouncer looks for them three times a second."""
+
+_QUIET_SECONDS, SETTLING_SECONDS = 0.03, 10.0
+"""Without a login to the server; and the longest wait for such a moment."""
 
 
 class Pooler:
@@ -28,6 +35,7 @@ class Pooler:
         self._resuming = self._console()
         settings = _settings(self._resuming)
         self._has_former = former_processes(settings).running
+        self._keeps_idle = settings[IDLE_TIMEOUT] in LONGER[:-1]
         self.keeps_sessions = settings["pool_mode"] == "session"
         """Its clients keep their server until they leave, so a pause would never be complete."""
         self.prepare()
@@ -38,11 +46,28 @@ class Pooler:
         self._pausing.rows("SHOW VERSION")
         self._is_resumed = False
 
+    def shed(self) -> None:
+        """Close the unused connections of many pools now; in a pause all would wait for that.
+
+        Pools that need theirs get it back and keep it. So logins soon become rare again, as they
+        must be: a pause fails those that are under way.
+        """
+        if not self._keeps_idle:
+            return
+        with closing(self._console()) as console:
+            console.rows(f"SET {IDLE_TIMEOUT} = '{SHEDDING}'")
+            wait_for_zero(lambda: len(console.rows("SHOW SERVERS")), _CLOSING_SECONDS)
+            console.rows(f"SET {IDLE_TIMEOUT} = '{LONGER[0]}'")
+            logs_in = partial(_is_logging_in, console)
+            _wait_while(
+                lambda: wait_until(logs_in, _QUIET_SECONDS, _POLL_SECONDS), SETTLING_SECONDS
+            )
+
     def pause(self) -> None:
         """Start no more transactions; returns when all have ended. Raises `SqlError`."""
         with closing(self._pausing) as console:
             if not self.keeps_sessions:
-                _wait_while(lambda: is_logging_in(_pools(console)), _LOGIN_SECONDS)
+                _wait_while(partial(_is_logging_in, console), _LOGIN_SECONDS)
             if self._is_resumed:  # it took so long to answer
                 return
             console.rows("PAUSE")
@@ -60,8 +85,9 @@ def _wait_while(condition: Callable[[], bool], seconds: float) -> None:
     wait_until(lambda: not condition(), seconds, _POLL_SECONDS)
 
 
-def _pools(console: SqlSession) -> list[dict[str, str]]:
-    return [dict(zip(console.columns, row)) for row in console.rows("SHOW POOLS")]
+def _is_logging_in(console: SqlSession) -> bool:
+    """See `console.is_logging_in`. While hundreds of pools are read, the next login would begin."""
+    return any(row[console.columns.index("state")] == "new" for row in console.rows("SHOW SERVERS"))
 
 
 def _settings(console: SqlSession) -> dict[str, str]:

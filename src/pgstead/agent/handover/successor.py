@@ -1,6 +1,6 @@
-"""The successor's promotion guard, started before the handover.
+"""What the successor does before a handover, so that clients need not wait for it.
 
-It is the guard of every promotion, with its imports and logins behind it by the time that Patroni
+Its guard is that of every promotion, with its imports and logins behind it by the time that Patroni
 asks. If it has ended by then, Patroni's hook starts one as usual.
 """
 
@@ -13,12 +13,33 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from pgstead.agent.common.wait import ask_all, attempts
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.guard import PromotionGuard, PromotionRefused
 from pgstead.agent.failover.proof import Roster
 from pgstead.agent.failover.wal_reports import read_wal_report, wal_session
 from pgstead.agent.handover.hooks import PROMOTE_HOOK, Hook
 from pgstead.agent.patroni.pre_promote import before_promotion
+
+_DATABASES = "SELECT oid, datname FROM pg_database WHERE datallowconn AND NOT datistemplate"
+
+
+def warm_databases(member: LocalMember, seconds: float) -> None:
+    """Log in to each that had no session since the server's start, for at most so many `seconds`.
+
+    The first session builds the cache of the catalog's relations, and stores it for all later ones.
+    """
+
+    def rows(sql: str, database: str) -> list[list[str]]:
+        with closing(SqlSession(member, dbname=database)) as session:
+            return session.rows(sql)
+
+    with suppress(SqlError):
+        databases = rows(_DATABASES, "postgres")
+        for (oid, name), _ in zip(databases, attempts(seconds, 0)):
+            if not Path(member.data, "base", oid, "pg_internal.init").exists():
+                with suppress(SqlError):
+                    rows("SELECT", name)
 
 
 def guard_ahead(

@@ -61,6 +61,8 @@ _ARCHIVE_SECONDS = 3.0
 _REPLAY_SECONDS = 10.0
 """Without progress."""
 
+_WARM_SECONDS = 10.0
+
 _DECLINES = ("Switchover failed", "no good candidates have been found")
 _ATTEMPTS = 5
 """Their pauses add up to 30 s, which is half the time that the successor's guard stays ready."""
@@ -127,6 +129,8 @@ def hand_over(
         if successor:
             meanwhile.enter_context(drained(scope, successor))
             warm_cache(scope, leader, successor)
+            with waiting_for(f"{successor} to open its databases", _WARM_SECONDS):
+                _ask(scope, scope.machine_of(successor) or "", {"warm_seconds": _WARM_SECONDS})
         slots.wait_copied(scope)
         awaited = _prepare(scope, machine, standbys)
         meanwhile.enter_context(unhindered(scope))
