@@ -176,3 +176,29 @@ def test_many_pools_share_their_questions_to_a_slow_leader(own_folder: Path, sui
         assert [pool.recv(1) for pool in pools] == [b"N"] * len(pools)
     assert leader.questions.count(b"login\n") == len(pools)
     assert len(leader.questions) < len(pools) + 20
+
+
+@pytest.mark.parametrize("suite", ["installed", "trixie", "sid"])
+def test_no_pool_stays_with_a_dead_leader(own_folder: Path, suite: str) -> None:
+    leader = Leader(0)
+    with ExitStack() as opened:
+        dead = opened.enter_context(socket.create_server((ADDRESS, 0), backlog=0))
+        opened.enter_context(socket.create_connection(dead.getsockname()))  # it drops all others
+        pools = opened.enter_context(held_pools(own_folder, suite, leader))
+
+        def tell(line: str) -> str:
+            with sent(own_folder / "admin", line) as admin, admin.makefile() as answer:
+                return answer.read()
+
+        def lead(port: int) -> None:
+            tell(f"set server primary/leader addr {ADDRESS} port {port}")
+            wait(lambda: f" {port} " in tell("show servers state"), deadline=30, what="the port")
+
+        lead(dead.getsockname()[1])
+        tell("release")
+        before = looks(own_folder)
+        wait(lambda: looks(own_folder) > before + 150, deadline=60, what="several questions")
+        lead(leader.server_address[1])
+        for _ in range(3):
+            assert opened.enter_context(sent(own_folder / "pooler", "later")).recv(1) == b"N"
+        wait(lambda: leader.questions.count(b"login\n") == len(pools), deadline=3, what="all pools")
