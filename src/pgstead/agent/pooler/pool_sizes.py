@@ -1,4 +1,4 @@
-"""Makes the pools smaller as the server fills, so that a further tenant always gets in. Pure.
+"""Makes the pools smaller as the server fills, to leave room for further tenants. Pure.
 
 The limits in PgBouncer's files hold one role or database, and several that wait for locks would
 fill the server together. A pool takes `default_pool_size` at once, and `reserve_pool_size` only
