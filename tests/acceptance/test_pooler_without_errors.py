@@ -20,20 +20,23 @@ from typing import Any
 import psutil
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from pgstead.agent.pooler.console import count_pools
 from pgstead.clients import pgbouncer
 from pgstead.clients.postgres import Login
 from pgstead.errors import ClientError
 from pgstead.membership import POOLER, StandaloneServer
 from support import debian
+from support.locked_tenants import LOGIN, locked_tenants, tenants
 from support.members import eventually, kill, mains, members, poolers, processes, session_of
-from support.processes import suspended
+from support.processes import suspended, those
 from support.stack import UNTUNED, Stack, stack_in
 from support.stack_edits import edit
 from support.strict_clients import strict_clients
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
+
+LOCKED = [f"locked{number}" for number in range(6)]
 
 Fault = Callable[[Stack, str], AbstractContextManager[None]]
 
@@ -182,6 +185,20 @@ def test_many_tenants_are_moved_before_and_after_a_switchover_s_pause(stack: Sta
         assert [client.execute("SELECT 1").fetchone() for client in clients] == [(1,)] * len(names)
 
 
+def test_locked_tenants_that_use_all_poolers_leave_room_for_another(stack: Stack) -> None:
+    edit(stack, postgres=tenants(LOCKED))
+    stack.up()
+    stack.becomes_whole()
+    pooled = stack.dsn("--pooled")
+    hosts = str(conninfo_to_dict(pooled)["host"]).split(",")
+    each = [make_conninfo(pooled, host=host, port=6432) for host in hosts]
+    with locked_tenants(stack.dsn("--admin"), each, LOCKED) as locked:
+        assert locked.waiting() > 40
+        for pooler in each:
+            with psycopg.connect(pooler) as other:
+                assert other.execute("SELECT 1").fetchone() == (1,)
+
+
 def test_a_new_haproxy_ends_no_session(stack: Stack, platform: dict[str, Any]) -> None:
     stack.becomes_whole()
     program = Path(platform["binaries"]["haproxy"])
@@ -214,33 +231,42 @@ def console_login(server: Stack) -> Login:
     return Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.ca)
 
 
-@only_newer
-def test_several_locked_tenants_leave_room_for_another(server: Stack) -> None:
-    locked, login = ("till", "blog", "wiki"), {"password": "a-long-password"}
-    tenants = {"roles": dict.fromkeys(locked, login), "databases": {name: {} for name in locked}}
-    edit(server, modules={"db": tenants})
+def test_a_cancel_request_passes_the_large_pool_of_an_only_role(server: Stack) -> None:
+    edit(server, modules={"db": tenants(["shop"])})
     server.up()
-    pooled, direct = server.dsn("--pooled"), server.dsn("--admin")
-    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
+    with locked_tenants(server.dsn("--admin"), [server.dsn("--pooled")], ["shop"], 120) as locked:
+        assert locked.waiting() > 80
+        locked.cancel_first()
+
+
+def test_tenants_that_are_locked_together_leave_room_for_another(server: Stack) -> None:
+    edit(server, modules={"db": tenants(["shop", *LOCKED])})
+    with psycopg.connect(server.dsn("--admin"), autocommit=True) as admin:
+        admin.execute("REVOKE ALL ON pg_stat_activity FROM public")
+        admin.execute("REVOKE ALL ON FUNCTION pg_stat_get_activity FROM public")
+    server.up()
+    pooled = server.dsn("--pooled")
+    with locked_tenants(server.dsn("--admin"), [pooled], LOCKED) as locked:
+        assert 65 < locked.waiting() < 85
+        locked.cancel_first()
+        with psycopg.connect(pooled, user="shop", dbname="shop", **LOGIN) as other:
+            assert other.execute("SELECT 1").fetchone() == (1,)
     with pgbouncer.console(console_login(server)) as console:
-        with ExitStack() as opened:
-            for name in locked:
-                migration = opened.enter_context(psycopg.connect(direct, dbname=name))
-                migration.execute("CREATE TABLE orders (); GRANT SELECT ON orders TO public")
-                migration.commit()
-                migration.execute("LOCK TABLE orders")
-            clients = [
-                psycopg.connect(pooled, user=name, dbname=name, **login) for name in locked * 50
-            ]
-            for client in clients:
-                opened.callback(client.close)
-                client.pgconn.send_query(b"TABLE orders")
-            # The pools take their reserve after 3 s.
-            eventually(lambda: count_pools(console.ask("SHOW POOLS"))[2] > 7, 60)
-            with psycopg.connect(pooled, user="shop", dbname="shop") as other:
-                assert other.execute("SELECT 1").fetchone() == (1,)
-            assert migration.execute(waiting).fetchall()[0][0] > 60
         eventually(lambda: console.settings()["default_pool_size"] == "20", 60)
+
+
+def test_a_keeper_that_was_killed_leaves_no_limit_behind(server: Stack) -> None:
+    def keepers() -> list[psutil.Process]:
+        everyone = processes(server, "db").values()
+        return those(everyone, lambda one: "pgbouncer-keeper.py" in "".join(one.cmdline()))
+
+    with pgbouncer.console(console_login(server)) as console:
+        before = console.settings()["max_db_connections"]
+        (keeper,) = keepers()
+        keeper.suspend()
+        console.ask("SET max_db_connections = 1")
+        keeper.kill()
+        eventually(lambda: console.settings()["max_db_connections"] == before, 30)
 
 
 def test_a_reload_is_enough_for_the_size_of_the_pools(server: Stack) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.agent.pooler.pool_sizes import RESERVE, SIZE, pool_sizes
+from pgstead.agent.pooler.pool_sizes import PER_ROLE, RESERVE, SIZE, pool_sizes
 from pgstead.agent.pooler.room import Room
 
 USUAL = {SIZE: "20", RESERVE: "2000"}
 LIMIT, OWN_SESSIONS = 84, 9
+GLANCES = 10
+"""In a second."""
 
 
 def files(poolers: int = 1) -> dict[str, str]:
@@ -22,35 +24,43 @@ def pool(role: str, connections: int, waiting: int = 0, seconds: int = 0) -> dic
     return {"database": role, "user": role, **{name: str(count) for name, count in counts.items()}}
 
 
-def lock_one_after_another(tenants: int, poolers: int, looks: int) -> list[int]:
-    """The connections of each locked tenant, whose clients use all poolers. One more is locked
-    after so many `looks`. Each pool takes what it may, and the reserve after three looks."""
-    limits = files(poolers)
-    held: list[int] = []
-    for look in range(tenants * looks + 20):
-        ages = [look - number * looks for number in range(len(held))]
-        pools = [pool(f"t{at}", count, 500, ages[at]) for at, count in enumerate(held)]
-        room = Room(LIMIT, OWN_SESSIONS + sum(held) * (poolers - 1))
+def lock(tenants: int, poolers: int, apart: int) -> list[int]:
+    """The connections of each locked tenant, whose clients use all poolers alike.
+
+    One more is locked after so many glances `apart`. A pool logs in once in each glance, and takes
+    the reserve after 3 s. The server is asked twice a second.
+    """
+    limits, held = files(poolers), [0] * tenants
+    for glance in range(tenants * apart + 12 * GLANCES):
+        if glance % (GLANCES // 2) == 0:
+            room = Room(LIMIT, OWN_SESSIONS + sum(held) * (poolers - 1), sum(held))
+        ages = {
+            at: (glance - at * apart) // GLANCES for at in range(tenants) if at * apart <= glance
+        }
+        pools = [pool(f"t{at}", held[at], 500, age) for at, age in ages.items()]
         sizes = {name: int(value) for name, value in pool_sizes(limits, pools, room).items()}
-        if look % looks == 0 and len(held) < tenants:
-            held, ages = [*held, 0], [*ages, 0]
-        may = [sizes[SIZE] + sizes[RESERVE] * (age >= 3) for age in ages]
-        most = int(limits["max_user_connections"])
-        held = [max(count, min(size, most)) for count, size in zip(held, may, strict=True)]
+        for at, age in ages.items():
+            may = min(sizes[SIZE] + sizes[RESERVE] * (age >= 3), int(limits[PER_ROLE]))
+            held[at] += held[at] < may
     return [count * poolers for count in held]
 
 
-@pytest.mark.parametrize("looks", [1, 2, 10])
-@pytest.mark.parametrize(("tenants", "poolers"), [(2, 1), (3, 1), (6, 1), (2, 3), (3, 3)])
-def test_locked_tenants_leave_room_for_another(tenants: int, poolers: int, looks: int) -> None:
-    held = lock_one_after_another(tenants, poolers, looks)
+@pytest.mark.parametrize("apart", [0, 1, 3, GLANCES])
+@pytest.mark.parametrize(("tenants", "poolers"), [(2, 1), (6, 1), (10, 1), (2, 3), (5, 3)])
+def test_locked_tenants_leave_room_for_another(tenants: int, poolers: int, apart: int) -> None:
+    held = lock(tenants, poolers, apart)
     assert min(held) >= 1
     assert LIMIT // 2 < sum(held) < LIMIT - OWN_SESSIONS
 
 
+@pytest.mark.parametrize(("tenants", "poolers"), [(60, 1), (20, 3)])
+def test_many_tenants_that_are_locked_together_get_one_each(tenants: int, poolers: int) -> None:
+    assert lock(tenants, poolers, 0) == [poolers] * tenants
+
+
 @pytest.mark.parametrize("poolers", [1, 3])
 def test_one_locked_tenant_gets_all_that_its_role_may_have(poolers: int) -> None:
-    assert lock_one_after_another(1, poolers, 1) == [54]
+    assert lock(1, poolers, 0) == [54]
 
 
 def test_tenants_that_wait_together_get_equal_parts() -> None:
@@ -74,8 +84,12 @@ def test_clients_that_wait_only_for_their_turn_change_nothing() -> None:
     assert pool_sizes(files(), [pool("shop", 20, 500)], Room(LIMIT, OWN_SESSIONS)) == USUAL
 
 
-def test_the_files_hold_for_an_only_role_a_chosen_size_and_an_unknown_room() -> None:
+def test_the_files_hold_for_an_only_role_and_a_chosen_size() -> None:
     full, room = [pool("shop", 70, 500, 9)], Room(LIMIT, OWN_SESSIONS)
-    assert pool_sizes({**USUAL, "max_user_connections": "70"}, full, room) == USUAL
-    assert pool_sizes({SIZE: "70", "max_user_connections": "70"}, full, room) == {}
-    assert pool_sizes(files(), full, None) == USUAL
+    assert pool_sizes({**USUAL, PER_ROLE: "70"}, full, room) == USUAL
+    assert pool_sizes({SIZE: "70", PER_ROLE: "70"}, full, room) == {}
+
+
+def test_a_pooler_keeps_to_its_part_until_the_server_has_told_its_room() -> None:
+    pools = [pool(f"t{number}", 1, 500) for number in range(6)]
+    assert pool_sizes(files(3), pools, None)[SIZE] == "2"

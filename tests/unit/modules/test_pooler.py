@@ -72,6 +72,7 @@ def test_a_version_does_what_it_can(
         pause_seconds=1,
         files=1000,
         supervisor="false",
+        keeper="false",
     )
     done = shell(tmp_path, ["sh", "-c", file.content], **programs)
     checked = shell(tmp_path, agent.command("pooler/unfit.sh", "pgbouncer", ""))

@@ -82,14 +82,64 @@ def libpq_arrays(options: dict[str, str]) -> tuple[object, object, int]:
     return array(*map(str.encode, options)), array(*map(str.encode, options.values())), 0
 
 
-class SqlSession:
-    """The superuser's session with this member's server, or with the one at `address`.
+class Session:
+    """One with those parameters of libpq. `columns` are the names in the last result.
 
     It connects when it is first used, and again after an error. A call waits for as long as the
     server's kernel answers, and other threads go on meanwhile. For one thread.
+    """
+
+    def __init__(self, **options: str) -> None:
+        self._options = options
+        self.columns: list[str] = []
+        self._handle: int | None = None
+
+    def rows(self, sql: str) -> list[list[str]]:
+        """The result as texts; NULL is an empty one. Raises `SqlError`."""
+        pq = libpq_functions()
+        if self._handle is None:
+            self._open()
+        result = pq.PQexec(self._handle, sql.encode())
+        try:
+            if pq.PQresultStatus(result) not in (_COMMAND_OK, _TUPLES_OK):
+                raise self._failure()
+            columns = range(pq.PQnfields(result))
+            self.columns = [pq.PQfname(result, one).decode() for one in columns]
+            return [
+                [pq.PQgetvalue(result, row, one).decode(errors="replace") for one in columns]
+                for row in range(pq.PQntuples(result))
+            ]
+        finally:
+            pq.PQclear(result)
+
+    def close(self) -> None:
+        if self._handle is not None:
+            libpq_functions().PQfinish(self._handle)
+        self._handle = None
+
+    def _open(self) -> None:
+        self._connect(self._options)
+
+    def _connect(self, options: dict[str, str]) -> None:
+        self._handle = self._log_in(options)
+        if libpq_functions().PQstatus(self._handle) != _CONNECTION_OK:
+            raise self._failure()
+
+    def _log_in(self, options: dict[str, str]) -> int | None:
+        handle: int | None = libpq_functions().PQconnectdbParams(*libpq_arrays(options))
+        return handle
+
+    def _failure(self) -> SqlError:
+        said = libpq_functions().PQerrorMessage(self._handle).decode(errors="replace")
+        self.close()
+        return SqlError(" ".join(said.split()))
+
+
+class SqlSession(Session):
+    """The superuser's session with this member's server, or with the one at `address`.
 
     A `crowded` one is short, and takes a WAL sender's slot if no connection is left. `other` are
-    parameters of libpq. `columns` are the names in the last result.
+    parameters of libpq.
     """
 
     def __init__(
@@ -108,7 +158,7 @@ class SqlSession:
             "connect_timeout": "2",
             "gssencmode": "disable",
         }
-        self._options = {
+        options = {
             **self._place,
             "password": member.password,
             "application_name": AGENT_SESSION,
@@ -120,57 +170,25 @@ class SqlSession:
             "keepalives_interval": "1",
             **other,
         }
+        super().__init__(**options)
         self._crowded = crowded
-        self.columns: list[str] = []
-        self._handle: int | None = None
-
-    def rows(self, sql: str) -> list[list[str]]:
-        """The result as texts; NULL is an empty one. Raises `SqlError`."""
-        pq = libpq_functions()
-        if self._handle is None:
-            try:
-                self._connect(self._options)
-            except SqlError as error:
-                if not (self._crowded and NO_CONNECTION_LEFT in str(error)):
-                    raise
-                self._connect({**self._options, **AS_WAL_SENDER})
-        result = pq.PQexec(self._handle, sql.encode())
-        try:
-            if pq.PQresultStatus(result) not in (_COMMAND_OK, _TUPLES_OK):
-                raise self._failure()
-            columns = range(pq.PQnfields(result))
-            self.columns = [pq.PQfname(result, one).decode() for one in columns]
-            return [
-                [pq.PQgetvalue(result, row, one).decode(errors="replace") for one in columns]
-                for row in range(pq.PQntuples(result))
-            ]
-        finally:
-            pq.PQclear(result)
-
-    def _connect(self, options: dict[str, str]) -> None:
-        pq = libpq_functions()
-        self._handle = self._log_in(options)
-        if pq.PQstatus(self._handle) != _CONNECTION_OK:
-            raise self._failure()
-        takes_sql = options.get("replication") != "true"
-        if takes_sql and (pins := pin_newer(pq.PQserverVersion(self._handle) // 10000)):
-            self.rows(pins)
-
-    def _log_in(self, options: dict[str, str]) -> int | None:
-        handle: int | None = libpq_functions().PQconnectdbParams(*libpq_arrays(options))
-        return handle
 
     def ping(self) -> bool | None:
         """Whether the server takes connections; None if it does not answer. No password is sent."""
         said = libpq_functions().PQpingParams(*libpq_arrays({**self._place, "sslmode": "prefer"}))
         return {_PING_OK: True, _PING_REJECT: False}.get(said)
 
-    def close(self) -> None:
-        if self._handle is not None:
-            libpq_functions().PQfinish(self._handle)
-        self._handle = None
+    def _open(self) -> None:
+        try:
+            self._connect(self._options)
+        except SqlError as error:
+            if not (self._crowded and NO_CONNECTION_LEFT in str(error)):
+                raise
+            self._connect({**self._options, **AS_WAL_SENDER})
 
-    def _failure(self) -> SqlError:
-        said = libpq_functions().PQerrorMessage(self._handle).decode(errors="replace")
-        self.close()
-        return SqlError(" ".join(said.split()))
+    def _connect(self, options: dict[str, str]) -> None:
+        super()._connect(options)
+        takes_sql = options.get("replication") != "true"
+        version = libpq_functions().PQserverVersion(self._handle) // 10000
+        if takes_sql and (pins := pin_newer(version)):
+            self.rows(pins)

@@ -1,22 +1,29 @@
 """Makes the pools smaller as the server fills, to leave room for further tenants. Pure.
 
 The limits in PgBouncer's files hold one role or database, and several that wait for locks would
-fill the server together. A pool takes `default_pool_size` at once, and `reserve_pool_size` only
-after its clients have waited for seconds, so that growth is granted here before it happens.
+fill the server together. A pool takes `default_pool_size` as fast as it can log in, and
+`reserve_pool_size` only after its clients have waited for seconds. No connection that is in a
+transaction can be taken back, so growth is granted here before it happens.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from typing import NamedTuple
 
-from pgstead.agent.pooler.console import Rows, count_pools
+from pgstead.agent.pooler.console import Rows
 from pgstead.agent.pooler.room import Room, held
 
 SIZE, RESERVE = "default_pool_size", "reserve_pool_size"
+PER_ROLE, PER_DATABASE = "max_user_connections", "max_db_connections"
 
-FEW_CONNECTIONS = 5
-"""With fewer, the server is not asked for its room."""
+
+def has_tenants(files: Mapping[str, str], pools: Rows) -> bool:
+    """Whether several roles divide the server, and their pools have no size of the user's."""
+    if RESERVE not in files or PER_ROLE not in files:
+        return False
+    return PER_DATABASE in files or len({pool["user"] for pool in pools if _has_clients(pool)}) > 1
 
 
 def pool_sizes(
@@ -24,32 +31,41 @@ def pool_sizes(
 ) -> dict[str, str]:
     """The two settings; none if the stack file has a `pool_size`, with which there is no reserve.
 
-    `files` are the settings in PgBouncer's files. If it `keeps_idle` connections, each pool with a
-    client will soon have one.
+    `files` are the settings in PgBouncer's files. They give each pooler a part of the server, which
+    stands in for an unknown `room`. If it `keeps_idle` connections, each pool with a client will
+    soon have one.
     """
-    if RESERVE not in files:
-        return {}
-    usual = {name: files[name] for name in (SIZE, RESERVE)}
-    per_role = int(files.get("max_user_connections", 0))
-    per_database = int(files.get("max_db_connections", 0))
-    roles = {pool["user"] for pool in pools if count_pools([pool])[0]}
-    if room is None or not per_role or not (per_database or len(roles) > 1):
+    usual = {name: files[name] for name in (SIZE, RESERVE) if RESERVE in files}
+    if not has_tenants(files, pools):
         return usual
+    part = int(files.get(PER_DATABASE, files[PER_ROLE]))
+    room = room or Room(part, 0)
+    taken = sum(map(held, pools))
+    needs = [_need(pool, int(files[PER_ROLE]), keeps_idle=keeps_idle) for pool in pools]
+    needs = [need for need in needs if need.wanted]
 
-    needs = [_need(pool, per_role, keeps_idle=keeps_idle) for pool in pools]
-
+    @cache
     def total(largest: int) -> int:
         """PgBouncer closes the unused connections of a larger pool."""
         return sum(max(need.active, min(need.wanted, largest)) for need in needs)
 
-    # The files give each pooler its part of the server, and it gets that part of what is left.
-    poolers, taken = max(1, room.limit // (per_database or per_role)), sum(map(held, pools))
-    granted = min(room.share, taken + max(room.share - taken, 0) // poolers)
-    granted = max(granted, total(1))
+    # Other poolers may grow like this one, as far as their connections show that they are in use.
+    # The server tells neither what they were granted, nor what they took since it was asked.
+    poolers = min(max(room.limit // part, 1), 1 + room.others / max(room.own, 1))
+    more = int(max(room.share - room.own, 0) / (poolers + 1 if poolers > 1 else 1))
+    granted = max(min(room.share, max(taken, room.own + more)), total(1))
     most = max((need.wanted for need in needs), default=0)
     largest = next((size for size in range(most, 1, -1) if total(size) <= granted), 1)
-    growing = max(1, sum(need.is_growing for need in needs))
-    size = max(1, min(int(usual[SIZE]), (room.size - total(largest)) // (poolers + growing)))
+
+    free = room.size - total(largest) - (poolers - 1) * max(total(largest) - room.own, 0)
+    waiting = [(need.asked, min(need.wanted, largest)) for need in needs if need.asked]
+
+    def leaves_room(size: int) -> bool:
+        """As much again as the waiting pools would take, or else one that begins to wait."""
+        growth = sum(max(min(asked, size) - counted, 0) for asked, counted in waiting)
+        return (poolers + 1) * max(growth, size) <= free
+
+    size = next(filter(leaves_room, range(int(usual[SIZE]), 1, -1)), 1)
     if total(most) <= min(granted, room.share):
         return {**usual, SIZE: str(size)}
     if total(size) > total(largest):  # that room is not free before some pools have shrunk
@@ -58,17 +74,23 @@ def pool_sizes(
 
 
 class _Need(NamedTuple):
-    """A pool's connections: those in a transaction, and those that it has or will soon ask for."""
+    """A pool's connections: those in a transaction, and those that it has or will keep asking for.
+
+    `asked` would serve all its clients now; 0 if none waits.
+    """
 
     active: int
     wanted: int
-    is_growing: bool
+    asked: int
 
 
 def _need(pool: Mapping[str, str], per_role: int, *, keeps_idle: bool) -> _Need:
     """In a busy pool clients always wait for their turn, but only for a moment."""
     waiting, has_waited = int(pool["cl_waiting"]), pool["maxwait"] != "0"
-    clients, connections, _ = count_pools([pool])
-    wanted = max(held(pool) + waiting * has_waited, bool(clients if keeps_idle else waiting))
-    is_growing = bool(waiting) and (has_waited or not connections or pool["sv_login"] != "0")
-    return _Need(int(pool["sv_active"]), min(wanted, per_role), is_growing)
+    has, needs_one = held(pool), _has_clients(pool) if keeps_idle else bool(waiting)
+    wanted, asked = max(has + waiting * has_waited, needs_one), has + waiting if waiting else 0
+    return _Need(int(pool["sv_active"]), min(wanted, per_role), min(asked, per_role))
+
+
+def _has_clients(pool: Mapping[str, str]) -> bool:
+    return pool["cl_active"] != "0" or pool["cl_waiting"] != "0"

@@ -28,16 +28,12 @@ import struct
 import sys
 import time
 from collections.abc import Collection, Coroutine, Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from itertools import cycle
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.pooler.console import PASSWORD_CHECK, REPORT, Former, count_pools, is_logging_in
-from pgstead.agent.pooler.idle_connections import IDLE_TIMEOUT, IdleConnections, deserted_databases
-from pgstead.agent.pooler.pool_sizes import FEW_CONNECTIONS, pool_sizes
-from pgstead.agent.pooler.room import RoomGauge
+from pgstead.agent.pooler.console import REPORT, Former, count_pools, is_logging_in
 
 CONTROL = "supervisor"
 """The socket below RUN. It reads a line, `ALWAYS` or empty, and answers when all is renewed."""
@@ -48,7 +44,6 @@ LOGIN_SECONDS = 60
 
 _ANSWER_SECONDS = 30.0
 _AT_START = re.compile(r"^(listen_addr|listen_port|pkt_buf) = (.*)$", re.MULTILINE)
-_SETTING = re.compile(r"^(\w+) = (.*)$", re.MULTILINE)
 _CONSOLE = ".s.PGSQL.1"
 _PEER_IDS = range(1, 16384)
 _SO_ATTACH_REUSEPORT_CBPF, _BPF_RETURN = 51, 6
@@ -109,11 +104,9 @@ class Process:
 
     def __init__(self, script: Path, folder: Path, sockets: dict[Address, socket.socket]) -> None:
         self.folder, self.sockets = folder, sockets
-        self.keeps_sessions = self.looks_up_passwords = self.was_unused = False
+        self.keeps_sessions = self.was_unused = False
         self.pausing: asyncio.Task[None] | None = None
         self.reloading = asyncio.Lock()
-        self.idle, self.gauge = IdleConnections(), RoomGauge(folder)
-        self.differs_from_files = False
         self.events, telling = os.pipe()
         with socket.socket(socket.AF_UNIX) as console:
             console.bind(str(folder / _CONSOLE))
@@ -170,78 +163,16 @@ class Process:
         before, self.was_unused = self.was_unused, lists.get("used_clients") == "1"
         return before and self.was_unused
 
-    async def fit_pools(self, file: Path, pools: list[dict[str, str]]) -> None:
-        """Fit their sizes and their unused connections to the server's room.
-
-        Without `pools`, and after a reload, it has the values of its `file` again.
-        """
-        pools = [pool for pool in pools if pool["database"] not in ("pgbouncer", PASSWORD_CHECK)]
-        is_busy = count_pools(pools)[1] >= FEW_CONNECTIONS or self.idle.has_many(pools)
-        if self.keeps_sessions or not (is_busy or self.differs_from_files):
-            return
-        settings = {row["key"]: row["value"] for row in await self.ask("SHOW CONFIG")}
-        files = _read_settings(file, file.with_name("transaction.ini"))
-        if not settings or IDLE_TIMEOUT not in files:
-            return
-        room = None
-        if pools and self.looks_up_passwords:
-            room = await self.gauge.read(settings["auth_file"], pools)
-        names = deserted_databases(pools) if settings[IDLE_TIMEOUT] != files[IDLE_TIMEOUT] else ()
-        servers = await self.ask("SHOW SERVERS") if names else []
-        for name in self.idle.to_close([row for row in servers if row["database"] in names]):
-            await self.ask(f"RECONNECT {quote_ident(name)}")
-        timeout = self.idle.timeout(files[IDLE_TIMEOUT], settings[IDLE_TIMEOUT], pools, room)
-        sizes = pool_sizes(files, pools, room, keeps_idle=timeout != files[IDLE_TIMEOUT])
-        wanted = {**sizes, IDLE_TIMEOUT: timeout}
-        for name, value in wanted.items():
-            if value != settings[name]:
-                await self.ask(f"SET {name} = '{value}'")
-        self.differs_from_files = any(
-            {value, settings[name]} != {files[name]} for name, value in wanted.items()
-        )
-
-    async def connect_password_check(self, pools: list[dict[str, str]]) -> None:
-        """Get its connection back after a failover or a pause, before the pools fill the server.
-
-        PgBouncer opens it only for a login. One that failed would make it refuse the next client,
-        so this waits until other pools are connected.
-        """
-        own = [row for row in pools if row["database"] == PASSWORD_CHECK]
-        if count_pools(pools)[1] and not (any(count_pools(own)) or is_logging_in(own)):
-            with suppress(OSError, asyncio.TimeoutError):
-                await asyncio.wait_for(_begin_login(self.folder / _CONSOLE), _ANSWER_SECONDS)
-
-
-def _read_settings(*files: Path) -> dict[str, str]:
-    """Empty if a file cannot be read."""
-    with suppress(OSError):
-        return dict(_SETTING.findall("".join(file.read_text() for file in files)))
-    return {}
-
-
-def _startup(name: str) -> bytes:
-    """The first message of the role of that name, for the database of that name."""
-    body = struct.pack(">I", 3 << 16) + f"user\0{name}\0database\0{name}\0\0".encode()
-    return struct.pack(">I", len(body) + 4) + body
-
-
-async def _begin_login(console: Path) -> None:
-    """PgBouncer answers once it has looked for the role, which does not exist."""
-    reader, writer = await asyncio.open_unix_connection(str(console))
-    with closing(writer):
-        writer.write(_startup(PASSWORD_CHECK))
-        await reader.read(1)
-
 
 async def _ask(console: Path, command: str) -> list[dict[str, str]]:
     """PgBouncer lets its own system user in without a password. An error gives no rows."""
     reader, writer = await asyncio.open_unix_connection(str(console))
-    query = command.encode() + b"\0"
+    login = struct.pack(">I", 3 << 16) + b"user\0pgbouncer\0database\0pgbouncer\0\0"
     names: list[str] = []
     rows = []
     try:
-        for message in (_startup("pgbouncer"), b"Q" + struct.pack(">I", len(query) + 4) + query):
-            writer.write(message)
+        for start, body in ((b"", login), (b"Q", command.encode() + b"\0")):
+            writer.write(start + struct.pack(">I", len(body) + 4) + body)
             kind = b""
             while kind != b"Z":
                 kind, size = struct.unpack(">cI", await reader.readexactly(5))
@@ -346,12 +277,11 @@ class Supervisor:
         (folder / "peers.ini").write_text(f"peer_id = {folder.name}\n[peers]\n{''.join(peers)}")
         process = Process(self.scripts[0], folder, sockets)
         self._begin(self._follow(process))
-        settings = {row["key"]: row["value"] for row in await process.ask("SHOW CONFIG")}
+        settings = await process.ask("SHOW CONFIG")
         if self.stopping or not settings or not process.pid:
             process.send(signal.SIGKILL)
             raise OSError("it did not come up")
-        process.keeps_sessions = settings["pool_mode"] == "session"
-        process.looks_up_passwords = settings.get("auth_dbname") == PASSWORD_CHECK
+        process.keeps_sessions = {r["key"]: r["value"] for r in settings}["pool_mode"] == "session"
         self.processes.append(process)
         os.replace(folder / "release", self.run / "release")
 
@@ -433,15 +363,6 @@ class Supervisor:
         async with self.renewing:
             self._direct()
         await self._report()
-        # PgBouncer would end with this process, and a later version may have other columns.
-        with suppress(KeyError, ValueError):
-            for one in self.processes[:-1]:
-                await one.fit_pools(self.settings, [])
-            for one in self.processes[-1:]:
-                if pools := await one.ask("SHOW POOLS"):
-                    if one.looks_up_passwords:
-                        self._begin(one.connect_password_check(pools))
-                    await one.fit_pools(self.settings, pools)
 
     async def _report(self, *, last: bool = False) -> None:
         """Write into the newest process what the others have. A reload erases it."""

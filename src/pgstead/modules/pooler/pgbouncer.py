@@ -60,7 +60,7 @@ START, START_LOGINS = f"{SCRIPTS}/pgbouncer", f"{SCRIPTS}/pgbouncer-logins"
 START_FILES = (CONFIGURATION, START, START_LOGINS)
 """Those with values that only a new process takes up."""
 
-SUPERVISOR = f"{SCRIPTS}/pgbouncer-supervisor.py"
+SUPERVISOR, KEEPER = f"{SCRIPTS}/pgbouncer-supervisor.py", f"{SCRIPTS}/pgbouncer-keeper.py"
 
 FIXED = "1.26.1 or newer, or Debian's 1.18.0-1+deb12u2 or 1.24.1-1+deb13u3"
 """What `agent/pooler/release.sh` accepts."""
@@ -132,6 +132,7 @@ def pooler_software(
         "pooler/pgbouncer.sh.j2",
         service=SERVICE,
         supervisor=supervisor,
+        keeper=shlex.join((python(context.facts), "-IS", path(KEEPER))),
         program=binary("pgbouncer"),
         functions=agent.source("pooler/release.sh"),
         fixed=FIXED,
@@ -162,8 +163,9 @@ def pooler_software(
     )
     scripts = [start, logins]
     if supervisor:
-        program = File(SUPERVISOR, agent.source("pooler/supervisor.py"), mode=0o644)
-        scripts = [replace(one, on_change=OnChange.RELOAD) for one in (*scripts, program)]
+        scripts.append(File(SUPERVISOR, agent.source("pooler/supervisor.py"), mode=0o644))
+        scripts.append(File(KEEPER, agent.source("pooler/keeper.py"), mode=0o644))
+        scripts = [replace(one, on_change=OnChange.RELOAD) for one in scripts]
         scripts.append(_password_check(address, waiting_port or port, user))
     password = quote_ident(unambiguous(password))
     packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
@@ -243,6 +245,6 @@ def _rules(
         lines = [f"{POOLER} {POOLER} {network}" for network in console]
         lines += [f"all all {network}" for network in networks]
         text = "".join(f"hostssl {line} scram-sha-256\n" for line in lines)
-        if supervised:  # refusing its login would close the connection that it is meant to open
-            text += f"local {PASSWORD_CHECK} all scram-sha-256\n"
+        if supervised:  # for the keeper; a refusal would close the password check's connection
+            text += f"local {PASSWORD_CHECK},postgres all scram-sha-256\n"
         yield reloaded_file(RULES, text, user, SERVICE)
