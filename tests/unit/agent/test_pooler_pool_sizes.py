@@ -87,7 +87,7 @@ def test_clients_that_wait_only_for_their_turn_change_nothing() -> None:
 def test_the_files_hold_for_an_only_role_and_a_chosen_size() -> None:
     full, room = [pool("shop", 70, 500, 9)], Room(LIMIT, OWN_SESSIONS)
     assert pool_sizes({**USUAL, PER_ROLE: "70"}, full, room) == USUAL
-    assert pool_sizes({SIZE: "70", PER_ROLE: "70"}, full, room) == {}
+    assert pool_sizes({SIZE: "70", PER_ROLE: "70"}, full, room) == {SIZE: "70", RESERVE: "0"}
 
 
 def test_a_pooler_keeps_to_its_part_until_the_server_has_told_its_room() -> None:

@@ -7,6 +7,7 @@ lasts until a reload.
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 import threading
@@ -16,7 +17,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.common.wait import wait_until
+from pgstead.agent.common.wait import attempts, wait_until
 from pgstead.agent.daemon.libpq import Session, SqlError
 from pgstead.agent.pooler.cancel_requests import (
     holds_cancels,
@@ -64,7 +65,7 @@ class Keeper:
     def tend(self, until: float) -> None:
         """Look at the pools, and watch them up to that moment if they have clients to expect."""
         self._values = {row["key"]: row["value"] for row in self._ask("SHOW CONFIG")}
-        pools = self._ask("SHOW POOLS")
+        totals, pools = self._totals(), self._ask("SHOW POOLS")
         if self._values.get("auth_dbname") == PASSWORD_CHECK:
             self._connect_password_check(pools)
         if self._values["pool_mode"] == "session":
@@ -76,40 +77,45 @@ class Keeper:
         self._set({name: self._files.get(name, "0") for name in (PER_ROLE, PER_DATABASE)})
         # The supervisor ends a former process once its console, too, has no client.
         if RESERVE in self._files and (count_pools(pools)[0] or self._is_newest()):
-            self._watch(until)
+            self._watch(totals, pools, until)
         else:
-            self._fit_sizes()
+            self._fit_sizes(pools)
 
-    def _watch(self, until: float) -> None:
+    def _watch(self, totals: tuple[int, int], pools: Rows, until: float) -> None:
         """Fit the sizes now, and after logins, news of the room, or a likely cancel request."""
-        most_servers, known_clients, cancels_at = -1, -1, until
-        room = self._gauge.room
+        servers, clients = totals
         while True:
-            totals = {row["list"]: int(row["items"]) for row in self._ask("SHOW LISTS")}
-            servers = totals["used_servers"]
-            clients = totals["used_clients"] - totals["login_clients"]  # with cancel requests
-            may_cancel = clients != known_clients and time.monotonic() > cancels_at
-            if servers > most_servers or may_cancel or room is not self._gauge.room:
-                room = self._gauge.room
-                pools = self._fit_sizes()
-                size = int(self._values[SIZE])
-                most_servers = servers + _FEW_LOGINS if size > 1 else sys.maxsize
-                cancels_at = until
-                if holds_cancels(pools, size):
-                    known_clients = clients if self._pass_cancel_requests(pools) else -1
-                    cancels_at = time.monotonic() + _CANCEL_SECONDS
+            room = self._gauge.room
+            self._fit_sizes(pools)
+            size = int(self._values[SIZE])
+            most_servers = servers + _FEW_LOGINS if size > 1 else math.inf
+            known_clients, cancels_at = clients, math.inf
+            if holds_cancels(pools, size):
+                known_clients = clients if self._pass_cancel_requests(pools) else -1
+                cancels_at = time.monotonic() + _CANCEL_SECONDS
+            for _ in attempts(until - time.monotonic(), _GLANCE_SECONDS):
+                servers, clients = self._totals()
+                may_cancel = clients != known_clients and time.monotonic() > cancels_at
+                if servers > most_servers or may_cancel or room is not self._gauge.room:
+                    break
             if time.monotonic() >= until:
                 return
-            time.sleep(_GLANCE_SECONDS)
+            pools = _of_tenants(self._ask("SHOW POOLS"))
 
-    def _fit_sizes(self) -> Rows:
-        pools = _of_tenants(self._ask("SHOW POOLS"))
+    def _totals(self) -> tuple[int, int]:
+        """The connections to the server; and the clients, among which are cancel requests."""
+        totals = {row["list"]: int(row["items"]) for row in self._ask("SHOW LISTS")}
+        return totals["used_servers"], totals["used_clients"] - totals["login_clients"]
+
+    def _fit_sizes(self, pools: Rows) -> None:
         if has_tenants(self._files, pools) or self._idle.has_many(pools):
             database = self._values.get("auth_dbname") or "postgres"  # 1.18 has none
             self._gauge.refresh(database, self._files["auth_file"], pools)
         keeps_idle = self._values[IDLE_TIMEOUT] != self._files[IDLE_TIMEOUT]
-        self._set(pool_sizes(self._files, pools, self._gauge.room, keeps_idle=keeps_idle))
-        return pools
+        sizes = pool_sizes(self._files, pools, self._gauge.room, keeps_idle=keeps_idle)
+        # A reload may have restored the files' sizes since the look.
+        self._values |= {name: "" for name in sizes if sizes[name] != self._files.get(name, "0")}
+        self._set(sizes)
 
     def _fit_idle_connections(self, pools: Rows) -> None:
         usual, now = self._files[IDLE_TIMEOUT], self._values[IDLE_TIMEOUT]

@@ -29,13 +29,13 @@ def has_tenants(files: Mapping[str, str], pools: Rows) -> bool:
 def pool_sizes(
     files: Mapping[str, str], pools: Rows, room: Room | None, *, keeps_idle: bool = False
 ) -> dict[str, str]:
-    """The two settings; none if the stack file has a `pool_size`, with which there is no reserve.
+    """The two settings. If the stack file has a `pool_size`, that holds, and there is no reserve.
 
     `files` are the settings in PgBouncer's files. They give each pooler a part of the server, which
     stands in for an unknown `room`. If it `keeps_idle` connections, each pool with a client will
     soon have one.
     """
-    usual = {name: files[name] for name in (SIZE, RESERVE) if RESERVE in files}
+    usual = {name: files.get(name, "0") for name in (SIZE, RESERVE)}
     if not has_tenants(files, pools):
         return usual
     part = int(files.get(PER_DATABASE, files[PER_ROLE]))
