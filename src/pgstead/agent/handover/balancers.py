@@ -95,6 +95,10 @@ class Balancers:
 
         ask_all(one_after_the_other, list(self._haproxies), _LOGIN_SECONDS)
 
+    def await_logins(self, seconds: float) -> None:
+        """Wait for the poolers' logins to the new leader; other work would slow them down."""
+        _all([partial(one.await_logins, seconds) for one in self._poolers.values()], seconds)
+
 
 def _all(calls: Sequence[Callable[[], None]], seconds: float) -> bool:
     """Make the calls side by side; whether all have ended in time, even if by an error."""

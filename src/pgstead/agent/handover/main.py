@@ -81,7 +81,8 @@ class Handover:
     """Without a `successor` in the request, the leader is restarted and goes on leading.
 
     `standbys` are the members that may confirm commits. `candidate` and `restart` are for the
-    request to Patroni. Long transactions get `transaction_seconds`.
+    request to Patroni. Long transactions get `transaction_seconds`, and the poolers' logins
+    afterwards `login_seconds`.
     """
 
     def __init__(
@@ -126,6 +127,7 @@ class Handover:
             self._mark("resumed")
             if leader and self._began and self._commits(leader):
                 self._mark("confirmed")
+                self._balancers.await_logins(self._request.get("login_seconds", 0))
         seconds = max(self._marks["confirmed"], self._given_up) if "confirmed" in self._marks else 0
         return {"leader": leader, "seconds": seconds, "ended": self._ended, "steps": self._marks}
 

@@ -44,7 +44,7 @@ class Pooler:
         """Log in for a `pause`. The session of an earlier one may still wait for its answer."""
         self._pausing = self._console()
         self._pausing.rows("SHOW VERSION")
-        self._is_resumed = False
+        self._is_resumed = self._serves = False
 
     def shed(self) -> None:
         """Close the unused connections of many pools now; in a pause all would wait for that.
@@ -79,6 +79,12 @@ class Pooler:
         self._is_resumed = True
         with suppress(SqlError):
             self._resuming.rows("RESUME")
+            self._serves = True
+
+    def await_logins(self, seconds: float) -> None:
+        """Return once the pools that have waited are connected again. Raises `SqlError`."""
+        if self._serves:  # else `resume` may still use the session
+            wait_until(lambda: not _is_logging_in(self._resuming), seconds, _QUIET_SECONDS)
 
 
 def _wait_while(condition: Callable[[], bool], seconds: float) -> None:

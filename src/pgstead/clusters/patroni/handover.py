@@ -321,6 +321,7 @@ class _Program:
             **request,
             "balancers": _places(reached, trial.get("poolers", ())),
             "transaction_seconds": 0 if self._rest else seconds,
+            "login_seconds": 0 if self._rest else 1,  # the rest is paused until the program ends
         }
         lacks = f"pgstead cannot start the handover on {machine}; `pgstead up` installs it"
         self.slower_since = "" if self._is_usable else trial.get("refused", lacks)
