@@ -27,7 +27,7 @@ from pgstead.clients.postgres import Login
 from pgstead.errors import ClientError
 from pgstead.membership import POOLER, StandaloneServer
 from support import debian
-from support.locked_tenants import LOGIN, locked_tenants, tenants
+from support.locked_tenants import LOGIN, locked_tenants, outcome, tenants
 from support.members import eventually, kill, mains, members, poolers, processes, session_of
 from support.processes import suspended, those
 from support.stack import UNTUNED, Stack, stack_in
@@ -199,6 +199,15 @@ def test_locked_tenants_that_use_all_poolers_leave_room_for_another(stack: Stack
                 assert other.execute("SELECT 1").fetchone() == (1,)
 
 
+def test_a_switchover_fails_only_the_locked_transactions_that_it_ends(stack: Stack) -> None:
+    edit(stack, postgres=tenants(LOCKED))
+    stack.up()
+    stack.becomes_whole()
+    with locked_tenants(stack.dsn("--admin"), [stack.dsn("--pooled")], LOCKED) as locked:
+        stack.run("switchover", str(stack.file), "--yes")
+        assert not [error for error in map(outcome, locked.clients) if "login" in error]
+
+
 def test_a_new_haproxy_ends_no_session(stack: Stack, platform: dict[str, Any]) -> None:
     stack.becomes_whole()
     program = Path(platform["binaries"]["haproxy"])
@@ -255,18 +264,29 @@ def test_tenants_that_are_locked_together_leave_room_for_another(server: Stack) 
         eventually(lambda: console.settings()["default_pool_size"] == "20", 60)
 
 
+def test_locked_roles_leave_room_for_another_role_of_their_database(server: Stack) -> None:
+    edit(server, modules={"db": tenants(["shop", *LOCKED])})
+    server.up()
+    pooled = server.dsn("--pooled")
+    with (
+        locked_tenants(server.dsn("--admin"), [pooled], LOCKED[:2], 60, "shop") as locked,
+        psycopg.connect(pooled, user="shop", dbname="shop", connect_timeout=20, **LOGIN) as other,
+    ):
+        assert locked.waiting() > 65
+        assert other.execute("SELECT 1").fetchone() == (1,)
+
+
 def test_a_keeper_that_was_killed_leaves_no_limit_behind(server: Stack) -> None:
     def keepers() -> list[psutil.Process]:
         everyone = processes(server, "db").values()
         return those(everyone, lambda one: "pgbouncer-keeper.py" in "".join(one.cmdline()))
 
     with pgbouncer.console(console_login(server)) as console:
-        before = console.settings()["max_db_connections"]
         (keeper,) = keepers()
         keeper.suspend()
         console.ask("SET max_db_connections = 1")
         keeper.kill()
-        eventually(lambda: console.settings()["max_db_connections"] == before, 30)
+        eventually(lambda: console.settings()["max_db_connections"] != "1", 30)
 
 
 def test_a_reload_is_enough_for_the_size_of_the_pools(server: Stack) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import cycle
 from typing import Any
@@ -35,35 +35,44 @@ class Locked:
 
     def cancel_first(self) -> None:
         """Cancel the statement of the first client, as its driver would."""
-        client = self.clients[0].pgconn
         self.clients[0].cancel_safe(timeout=30)
+        assert "canceling statement" in outcome(self.clients[0])
 
-        def has_ended() -> bool:
-            client.consume_input()
-            return not client.is_busy()
 
-        eventually(has_ended, 30)
-        result = client.get_result()
-        assert result is not None
-        assert b"canceling statement" in result.error_message
+def outcome(client: Connection) -> str:
+    """Wait for the end of its statement. Gives the error; empty if there is none."""
+
+    def has_ended() -> bool:
+        with suppress(psycopg.OperationalError):  # it was disconnected
+            client.pgconn.consume_input()
+            return not client.pgconn.is_busy()
+        return True
+
+    eventually(has_ended, 30)
+    client.pgconn.get_result()
+    return client.pgconn.error_message.decode()
 
 
 @contextmanager
 def locked_tenants(
-    direct: str, poolers: Sequence[str], names: Sequence[str], clients: int = 31
+    direct: str, poolers: Sequence[str], names: Sequence[str], clients: int = 31, database: str = ""
 ) -> Iterator[Locked]:
-    """Each has so many `clients`, spread over the `poolers`. Yields once the pools have grown."""
+    """Each has so many `clients`, spread over the `poolers`. Yields once the pools have grown.
+
+    Without a common `database`, each uses its own.
+    """
     with ExitStack() as opened:
         admin = opened.enter_context(psycopg.connect(direct, autocommit=True))
-        for name in names:
-            migration = opened.enter_context(psycopg.connect(direct, dbname=name))
+        for name in [database] if database else names:
+            migration = opened.enter_context(closing(psycopg.connect(direct, dbname=name)))
             migration.execute("CREATE TABLE IF NOT EXISTS orders (); GRANT ALL ON orders TO public")
             migration.commit()
             migration.execute("LOCK TABLE orders")
         locked = Locked(admin, [])
         for _, pooler in zip(range(clients), cycle(poolers)):
             for name in names:
-                locked.clients.append(psycopg.connect(pooler, user=name, dbname=name, **LOGIN))
+                place = {"user": name, "dbname": database or name}
+                locked.clients.append(psycopg.connect(pooler, **place, **LOGIN))
                 opened.callback(locked.clients[-1].close)
         for client in locked.clients:
             client.pgconn.send_query(b"TABLE orders")

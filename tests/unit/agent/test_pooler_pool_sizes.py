@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.agent.pooler.pool_sizes import PER_ROLE, RESERVE, SIZE, pool_sizes
+from pgstead.agent.pooler.pool_sizes import PER_DATABASE, PER_ROLE, RESERVE, SIZE, pool_sizes
 from pgstead.agent.pooler.room import Room
 
 USUAL = {SIZE: "20", RESERVE: "2000"}
@@ -69,6 +69,15 @@ def test_tenants_that_wait_together_get_equal_parts() -> None:
     assert int(sizes[SIZE]) + int(sizes[RESERVE]) == 32
 
 
+@pytest.mark.parametrize("poolers", [1, 3])
+def test_locked_roles_do_not_reach_the_limit_of_their_database(poolers: int) -> None:
+    held = [count // poolers for count in lock(2, poolers, 0)]
+    pools = [pool(f"t{at}", count, 500, 9) | {"database": "app"} for at, count in enumerate(held)]
+    room = Room(LIMIT, OWN_SESSIONS + sum(held) * (poolers - 1), sum(held))
+    limit = int(pool_sizes(files(poolers), pools, room)[PER_DATABASE])
+    assert sum(held) + 2 < limit < room.size
+
+
 def test_pools_give_up_their_second_connections_before_the_server_is_full() -> None:
     pools = [{**pool(f"t{number}", 0), "sv_idle": "2"} for number in range(35)]
     sizes = pool_sizes(files(), pools, Room(LIMIT, OWN_SESSIONS), keeps_idle=True)
@@ -81,13 +90,16 @@ def test_pools_that_all_log_in_after_a_pause_fit_together() -> None:
 
 
 def test_clients_that_wait_only_for_their_turn_change_nothing() -> None:
-    assert pool_sizes(files(), [pool("shop", 20, 500)], Room(LIMIT, OWN_SESSIONS)) == USUAL
+    assert (
+        pool_sizes(files(), [pool("shop", 20, 500)], Room(LIMIT, OWN_SESSIONS)).items()
+        >= USUAL.items()
+    )
 
 
 def test_the_files_hold_for_an_only_role_and_a_chosen_size() -> None:
     full, room = [pool("shop", 70, 500, 9)], Room(LIMIT, OWN_SESSIONS)
-    assert pool_sizes({**USUAL, PER_ROLE: "70"}, full, room) == USUAL
-    assert pool_sizes({SIZE: "70", PER_ROLE: "70"}, full, room) == {SIZE: "70", RESERVE: "0"}
+    for given in ({**USUAL, PER_ROLE: "70"}, {SIZE: "70", PER_ROLE: "70"}):
+        assert pool_sizes(given, full, room) == {RESERVE: "0", PER_DATABASE: "0", **given}
 
 
 def test_a_pooler_keeps_to_its_part_until_the_server_has_told_its_room() -> None:

@@ -49,15 +49,16 @@ class Pooler:
     def shed(self) -> None:
         """Close the unused connections of many pools now; in a pause all would wait for that.
 
-        Pools that need theirs get it back and keep it. So logins soon become rare again, as they
-        must be: a pause fails those that are under way.
+        It returns once logins are rare, since a pause fails those that are under way. Pools log in
+        again if they need a connection that was closed here, or ended with a long transaction.
         """
-        if not self._keeps_idle:
+        if self.keeps_sessions:
             return
         with closing(self._console()) as console:
-            console.rows(f"SET {IDLE_TIMEOUT} = '{SHEDDING}'")
-            wait_for_zero(lambda: len(console.rows("SHOW SERVERS")), _CLOSING_SECONDS)
-            console.rows(f"SET {IDLE_TIMEOUT} = '{LONGER[0]}'")
+            if self._keeps_idle:
+                console.rows(f"SET {IDLE_TIMEOUT} = '{SHEDDING}'")
+                wait_for_zero(lambda: len(console.rows("SHOW SERVERS")), _CLOSING_SECONDS)
+                console.rows(f"SET {IDLE_TIMEOUT} = '{LONGER[0]}'")
             logs_in = partial(_is_logging_in, console)
             _wait_while(
                 lambda: wait_until(logs_in, _QUIET_SECONDS, _POLL_SECONDS), SETTLING_SECONDS

@@ -26,14 +26,7 @@ from pgstead.agent.pooler.cancel_requests import (
 )
 from pgstead.agent.pooler.console import PASSWORD_CHECK, Rows, count_pools, is_logging_in
 from pgstead.agent.pooler.idle_connections import IDLE_TIMEOUT, IdleConnections, deserted_databases
-from pgstead.agent.pooler.pool_sizes import (
-    PER_DATABASE,
-    PER_ROLE,
-    RESERVE,
-    SIZE,
-    has_tenants,
-    pool_sizes,
-)
+from pgstead.agent.pooler.pool_sizes import RESERVE, SIZE, has_tenants, pool_sizes
 from pgstead.agent.pooler.room import RoomGauge
 
 _OWN = "pgbouncer"
@@ -74,7 +67,6 @@ class Keeper:
         self._files = dict(_SETTING.findall("".join(file.read_text() for file in files)))
         pools = _of_tenants(pools)
         self._fit_idle_connections(pools)
-        self._set({name: self._files.get(name, "0") for name in (PER_ROLE, PER_DATABASE)})
         # The supervisor ends a former process once its console, too, has no client.
         if RESERVE in self._files and (count_pools(pools)[0] or self._is_newest()):
             self._watch(totals, pools, until)

@@ -29,13 +29,13 @@ def has_tenants(files: Mapping[str, str], pools: Rows) -> bool:
 def pool_sizes(
     files: Mapping[str, str], pools: Rows, room: Room | None, *, keeps_idle: bool = False
 ) -> dict[str, str]:
-    """The two settings. If the stack file has a `pool_size`, that holds, and there is no reserve.
+    """The four settings. If the stack file has a `pool_size`, that holds, and there is no reserve.
 
     `files` are the settings in PgBouncer's files. They give each pooler a part of the server, which
     stands in for an unknown `room`. If it `keeps_idle` connections, each pool with a client will
     soon have one.
     """
-    usual = {name: files.get(name, "0") for name in (SIZE, RESERVE)}
+    usual = {name: files.get(name, "0") for name in (SIZE, RESERVE, PER_ROLE, PER_DATABASE)}
     if not has_tenants(files, pools):
         return usual
     part = int(files.get(PER_DATABASE, files[PER_ROLE]))
@@ -53,7 +53,10 @@ def pool_sizes(
     # The server tells neither what they were granted, nor what they took since it was asked.
     poolers = min(max(room.limit // part, 1), 1 + room.others / max(room.own, 1))
     more = int(max(room.share - room.own, 0) / (poolers + 1 if poolers > 1 else 1))
-    granted = max(min(room.share, max(taken, room.own + more)), total(1))
+    granted = min(room.share, max(taken, room.own + more))
+    if PER_DATABASE in files:  # the locked roles of a database must not reach it, but others may
+        usual[PER_DATABASE] = str(max(part, granted + (room.size - room.share) // 2))
+    granted = max(granted, total(1))
     most = max((need.wanted for need in needs), default=0)
     largest = next((size for size in range(most, 1, -1) if total(size) <= granted), 1)
 
@@ -70,7 +73,7 @@ def pool_sizes(
         return {**usual, SIZE: str(size)}
     if total(size) > total(largest):  # that room is not free before some pools have shrunk
         size = largest
-    return {SIZE: str(size), RESERVE: str(max(largest - size, 0))}
+    return {**usual, SIZE: str(size), RESERVE: str(max(largest - size, 0))}
 
 
 class _Need(NamedTuple):
