@@ -15,7 +15,7 @@ IDLE_TIMEOUT = "server_idle_timeout"
 LONGER = ("60", "12", "3")
 """Seconds. Each look that finds too many connections takes the next, and at last the file's."""
 
-SHEDDING = "0.5"
+SHEDDING = "0.1"
 """What a handover sets for a moment before its pause. It stays until the second look."""
 
 _MANY_POOLS = 10

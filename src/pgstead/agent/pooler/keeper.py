@@ -35,7 +35,7 @@ _OWN = "pgbouncer"
 _LOOK_SECONDS = 1.0
 _GLANCE_SECONDS, _FEW_LOGINS = 0.025, 3
 """Between looks, only two totals are read. A few pools can fill the server in a tenth of a second,
-so more logins than those make the sizes due."""
+so more logins than those, or than a 25th of the server, make the sizes due."""
 
 _CANCEL_SECONDS = 0.05
 """The longest that cancel requests keep the pools from growing, and the least time in between."""
@@ -80,7 +80,8 @@ class Keeper:
             room = self._gauge.room
             self._fit_sizes(pools)
             size = int(self._values[SIZE])
-            most_servers = servers + _FEW_LOGINS if size > 1 else math.inf
+            few = max(_FEW_LOGINS, room.limit // 25 if room else 0)
+            most_servers = servers + few if size > 1 else math.inf
             known_clients, cancels_at = clients, math.inf
             if holds_cancels(pools, size):
                 known_clients = clients if self._pass_cancel_requests(pools) else -1
