@@ -35,6 +35,7 @@ RULES = {
             "agent/failover/watch.py": "the rounds of a service",
             "agent/handover/main.py": "the time in which clients work between two pauses",
             "agent/patroni/before_discard.py": "it waits for as long as no member is promoted",
+            "agent/pooler/keeper.py": "the rounds of a service",
         },
     ),
     "quote_literal": (
