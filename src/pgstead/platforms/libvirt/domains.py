@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import Any
 from xml.etree.ElementTree import Element
 
@@ -18,6 +19,9 @@ ASK_AGAIN = 10.0
 """Seconds until a guest is asked again to shut down: early in its boot it does not react."""
 
 DESTROY_SECONDS = 30.0
+
+_DEFINING: dict[str, threading.Lock] = {}
+"""By the host's URI."""
 
 
 def find(host: Host, uuid: str) -> Any | None:
@@ -78,6 +82,16 @@ def addresses(host: Host, own: set[str]) -> dict[str, str]:
     return found
 
 
+def define(host: Host, xml: str) -> Any:
+    """Create or change a domain, after libvirt has checked the XML against its schema.
+
+    One at a time: libxml2 2.9 sets up its schema types at their first use, without a lock. So two
+    checks at once can fail in a new daemon, and one that a socket activates is usually new.
+    """
+    with _DEFINING.setdefault(host.uri, threading.Lock()):
+        return host.connection.defineXMLFlags(xml, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
+
+
 def config(domain: Any) -> Element:
     """The XML that a domain's next start uses."""
     return parsed(domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE))
@@ -109,7 +123,7 @@ def prepare_start(host: Host, domain: Any) -> None:
         text = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE | libvirt.VIR_DOMAIN_XML_SECURE)
         networks.start(host, wires(parsed(text)), autostart=bool(domain.autostart()))
         if xml := upgraded(text, disk_of):
-            host.connection.defineXMLFlags(xml, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
+            define(host, xml)
 
 
 def suspend(host: Host, domain: Any) -> None:

@@ -211,7 +211,7 @@ class Making(_MachineSteps):
         seed = self.driver.upload_seed(self.host, pool, name, definition.seed_files(boot))
         xml = self.driver.xml(self._domain(seed))
         with explained(f"definition of {self.domain_name}", self.host.name):
-            made = self.host.connection.defineXMLFlags(xml, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
+            made = domains.define(self.host, xml)
             made.setAutostart(int(self.machine.guest.autostart))
 
     def _domain(self, seed: Volume) -> Domain:
@@ -337,7 +337,7 @@ class Changing(_MachineSteps):
         inactive = libvirt.VIR_DOMAIN_XML_INACTIVE | libvirt.VIR_DOMAIN_XML_SECURE
         with explained(f"size of {self.machine.name}", self.host.name):
             xml = resized(domain.XMLDesc(inactive), vcpus=size.vcpus, memory=size.memory)
-            self.host.connection.defineXMLFlags(xml, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
+            domains.define(self.host, xml)
 
     def _grow(self, key: str) -> None:
         """Grow the disk, then its file system. Raises `Refused` for a smaller size."""

@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
 
-import libvirt
-
 from pgstead.agent.common.files import write_durably
 from pgstead.errors import PlatformError
 from pgstead.machine import Guest
@@ -143,7 +141,7 @@ class Lxc:
         devices.remove(found)
         text = ET.tostring(tree, encoding="unicode")
         with explained(f"removal of the first boot's folder of {domain.name()}", host.name):
-            host.connection.defineXMLFlags(text, libvirt.VIR_DOMAIN_DEFINE_VALIDATE)
+            domains.define(host, text)
 
 
 def _seed(tree: ET.Element) -> ET.Element | None:
