@@ -205,7 +205,10 @@ def test_a_switchover_fails_only_the_locked_transactions_that_it_ends(stack: Sta
     stack.becomes_whole()
     with locked_tenants(stack.dsn("--admin"), [stack.dsn("--pooled")], LOCKED) as locked:
         stack.run("switchover", str(stack.file), "--yes")
-        assert not [error for error in map(outcome, locked.clients) if "login" in error]
+        errors = [error for error in map(outcome, locked.clients) if error]
+        assert not [error for error in errors if "login" in error]
+        assert errors
+        assert not [error for error in errors if "due to administrator command" not in error]
 
 
 def test_a_new_haproxy_ends_no_session(stack: Stack, platform: dict[str, Any]) -> None:
