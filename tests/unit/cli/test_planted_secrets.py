@@ -196,7 +196,8 @@ def plant(tree: dict[str, Any], port: int) -> dict[str, str]:
                 del section[place.key]
                 continue
             is_key = "PRIVATE KEY" in text
-            mark = text.splitlines()[-3][-24:] if is_key else new_mark()
+            # In both formats these are private bytes; the public ones are in certificates, too.
+            mark = text.splitlines()[-3][6:26] if is_key else new_mark()
             marks.setdefault(str(place), mark)
             section[place.key] = text.replace("MARK", marks[str(place)])
     return marks
