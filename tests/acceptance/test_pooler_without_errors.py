@@ -246,20 +246,19 @@ def console_login(server: Stack) -> Login:
 def test_a_cancel_request_passes_the_large_pool_of_an_only_role(server: Stack) -> None:
     edit(server, modules={"db": tenants(["shop"])})
     server.up()
-    with locked_tenants(server.dsn("--admin"), [server.dsn("--pooled")], ["shop"], 120) as locked:
+    with locked_tenants(
+        server.dsn("--admin"), [server.dsn("--pooled")], ["shop"], clients=120
+    ) as locked:
         assert locked.waiting() > 80
         locked.cancel_first()
 
 
 def test_tenants_that_are_locked_together_leave_room_for_another(server: Stack) -> None:
     edit(server, modules={"db": tenants(["shop", *LOCKED])})
-    with psycopg.connect(server.dsn("--admin"), autocommit=True) as admin:
-        admin.execute("REVOKE ALL ON pg_stat_activity FROM public")
-        admin.execute("REVOKE ALL ON FUNCTION pg_stat_get_activity FROM public")
     server.up()
     pooled = server.dsn("--pooled")
     with locked_tenants(server.dsn("--admin"), [pooled], LOCKED) as locked:
-        assert 65 < locked.waiting() < 85
+        assert 40 < locked.waiting() < 85
         locked.cancel_first()
         with psycopg.connect(pooled, user="shop", dbname="shop", **LOGIN) as other:
             assert other.execute("SELECT 1").fetchone() == (1,)
@@ -267,12 +266,33 @@ def test_tenants_that_are_locked_together_leave_room_for_another(server: Stack) 
         eventually(lambda: console.settings()["default_pool_size"] == "20", 60)
 
 
+def test_tenants_that_are_locked_one_after_another_leave_room(server: Stack) -> None:
+    names = [f"locked{number}" for number in range(15)]
+    edit(server, modules={"db": tenants(["shop", *names])})
+    with psycopg.connect(server.dsn("--admin"), autocommit=True) as admin:
+        admin.execute("REVOKE ALL ON pg_stat_activity, pg_locks, pg_database FROM public")
+        admin.execute("REVOKE ALL ON FUNCTION pg_stat_get_activity, pg_lock_status FROM public")
+    server.up()
+    pooled, groups = server.dsn("--pooled"), [[name] for name in names]
+    with (
+        locked_tenants(server.dsn("--admin"), [pooled], *groups, clients=60) as locked,
+        psycopg.connect(pooled, user="shop", dbname="shop", **LOGIN) as other,
+    ):
+        assert locked.waiting(role=names[0]) < 30
+        assert other.execute("SELECT 1").fetchone() == (1,)
+
+
 def test_locked_roles_leave_room_for_another_role_of_their_database(server: Stack) -> None:
     edit(server, modules={"db": tenants(["shop", *LOCKED])})
     server.up()
+    with psycopg.connect(server.dsn("--admin"), autocommit=True) as admin:
+        # The pooler then grants as much as to any long transactions.
+        admin.execute("REVOKE ALL ON FUNCTION pg_lock_status FROM public, pgbouncer")
     pooled = server.dsn("--pooled")
     with (
-        locked_tenants(server.dsn("--admin"), [pooled], LOCKED[:2], 60, "shop") as locked,
+        locked_tenants(
+            server.dsn("--admin"), [pooled], LOCKED[:2], clients=60, database="shop"
+        ) as locked,
         psycopg.connect(pooled, user="shop", dbname="shop", connect_timeout=20, **LOGIN) as other,
     ):
         assert locked.waiting() > 65

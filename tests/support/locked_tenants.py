@@ -1,10 +1,11 @@
-"""Tenants whose pooled clients all wait for a migration's locks, from the same moment on."""
+"""Tenants whose pooled clients all wait for a migration's locks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle
 from typing import Any
 
@@ -13,6 +14,10 @@ import psycopg
 from support.members import eventually
 
 LOGIN = {"password": "a-long-password"}
+
+_ORDERS = b"CREATE TABLE IF NOT EXISTS orders (); GRANT ALL ON orders TO public"
+_GROWING_SECONDS = 6
+"""The pools take their reserve after 3 s."""
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
@@ -27,11 +32,11 @@ class Locked:
     admin: Connection
     clients: list[Connection]
 
-    def waiting(self, seconds: float = 0) -> int:
+    def waiting(self, seconds: float = 0, role: str = "%") -> int:
         """The server's sessions that have waited so long for a lock."""
-        asked = """SELECT count(*) FROM pg_stat_activity
-            WHERE wait_event_type = 'Lock' AND query_start < now() - %s * interval '1 s'"""
-        return int(self.admin.execute(asked, (seconds,)).fetchall()[0][0])
+        asked = """SELECT count(*) FROM pg_stat_activity WHERE usename LIKE %s
+            AND wait_event_type = 'Lock' AND query_start < now() - %s * interval '1 s'"""
+        return int(self.admin.execute(asked, (role, seconds)).fetchall()[0][0])
 
     def cancel_first(self) -> None:
         """Cancel the statement of the first client, as its driver would."""
@@ -55,26 +60,32 @@ def outcome(client: Connection) -> str:
 
 @contextmanager
 def locked_tenants(
-    direct: str, poolers: Sequence[str], names: Sequence[str], clients: int = 31, database: str = ""
+    direct: str,
+    poolers: Sequence[str],
+    *groups: Sequence[str],
+    clients: int = 31,
+    database: str = "",
 ) -> Iterator[Locked]:
     """Each has so many `clients`, spread over the `poolers`. Yields once the pools have grown.
 
+    The tenants of a group are locked together, once the pools of the group before have grown.
     Without a common `database`, each uses its own.
     """
     with ExitStack() as opened:
-        admin = opened.enter_context(psycopg.connect(direct, autocommit=True))
-        for name in [database] if database else names:
-            migration = opened.enter_context(closing(psycopg.connect(direct, dbname=name)))
-            migration.execute("CREATE TABLE IF NOT EXISTS orders (); GRANT ALL ON orders TO public")
-            migration.commit()
-            migration.execute("LOCK TABLE orders")
-        locked = Locked(admin, [])
-        for _, pooler in zip(range(clients), cycle(poolers)):
-            for name in names:
-                place = {"user": name, "dbname": database or name}
-                locked.clients.append(psycopg.connect(pooler, **place, **LOGIN))
-                opened.callback(locked.clients[-1].close)
-        for client in locked.clients:
-            client.pgconn.send_query(b"TABLE orders")
-        eventually(lambda: locked.waiting(7) > 0, 60)  # the pools take their reserve after 3 s
+        locked = Locked(opened.enter_context(psycopg.connect(direct, autocommit=True)), [])
+        for names in groups:
+            for name in [database] if database else names:
+                migration = opened.enter_context(closing(psycopg.connect(direct, dbname=name)))
+                migration.execute(_ORDERS)
+                migration.commit()
+                migration.execute("LOCK TABLE orders")
+            first = len(locked.clients)
+            for _, pooler in zip(range(clients), cycle(poolers)):
+                for name in names:
+                    place = {"user": name, "dbname": database or name}
+                    locked.clients.append(psycopg.connect(pooler, **place, **LOGIN))
+                    opened.callback(locked.clients[-1].close)
+            for client in locked.clients[first:]:
+                client.pgconn.send_query(b"TABLE orders")
+            eventually(partial(locked.waiting, _GROWING_SECONDS, names[0]), 60)
         yield locked

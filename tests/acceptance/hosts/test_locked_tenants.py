@@ -28,9 +28,9 @@ def names(stack: Stack) -> Iterator[list[str]]:
 
 
 def test_locked_tenants_leave_room_and_can_cancel(stack: Stack, names: list[str]) -> None:
-    pooled = stack.dsn("--pooled")
-    with locked_tenants(stack.dsn("--admin"), [pooled], names, clients=21) as locked:
-        assert locked.waiting() > 30
+    pooled, groups = stack.dsn("--pooled"), (names[:1], names[1:2], names[2:])
+    with locked_tenants(stack.dsn("--admin"), [pooled], *groups, clients=21) as locked:
+        assert locked.waiting(role=names[0]) <= 20 < locked.waiting() < 60
         locked.cancel_first()
         with psycopg.connect(pooled) as other:
             assert other.execute("SELECT 1").fetchone() == (1,)

@@ -24,16 +24,18 @@ def pool(role: str, connections: int, waiting: int = 0, seconds: int = 0) -> dic
     return {"database": role, "user": role, **{name: str(count) for name, count in counts.items()}}
 
 
-def lock(tenants: int, poolers: int, apart: int) -> list[int]:
+def lock(tenants: int, poolers: int, apart: int, *, is_seen: bool = True) -> list[int]:
     """The connections of each locked tenant, whose clients use all poolers alike.
 
     One more is locked after so many glances `apart`. A pool logs in once in each glance, and takes
-    the reserve after 3 s. The server is asked twice a second.
+    the reserve after 3 s. The server is asked twice a second. Unless the lock `is_seen` there, it
+    stands for any long transaction.
     """
     limits, held = files(poolers), [0] * tenants
     for glance in range(tenants * apart + 12 * GLANCES):
         if glance % (GLANCES // 2) == 0:
-            room = Room(LIMIT, OWN_SESSIONS + sum(held) * (poolers - 1), sum(held))
+            locked = {(f"t{at}",) * 2: count * poolers * is_seen for at, count in enumerate(held)}
+            room = Room(LIMIT, OWN_SESSIONS + sum(held) * (poolers - 1), sum(held), locked)
         ages = {
             at: (glance - at * apart) // GLANCES for at in range(tenants) if at * apart <= glance
         }
@@ -47,10 +49,29 @@ def lock(tenants: int, poolers: int, apart: int) -> list[int]:
 
 @pytest.mark.parametrize("apart", [0, 1, 3, GLANCES])
 @pytest.mark.parametrize(("tenants", "poolers"), [(2, 1), (6, 1), (10, 1), (2, 3), (5, 3)])
+def test_long_transactions_leave_room_for_another(tenants: int, poolers: int, apart: int) -> None:
+    held = lock(tenants, poolers, apart, is_seen=False)
+    assert min(held) >= 1
+    assert LIMIT // 2 < sum(held) < LIMIT - OWN_SESSIONS
+
+
+@pytest.mark.parametrize("apart", [0, 1, 3, GLANCES, 6 * GLANCES])
+@pytest.mark.parametrize(("tenants", "poolers"), [(16, 1), (8, 3)])
 def test_locked_tenants_leave_room_for_another(tenants: int, poolers: int, apart: int) -> None:
     held = lock(tenants, poolers, apart)
     assert min(held) >= 1
-    assert LIMIT // 2 < sum(held) < LIMIT - OWN_SESSIONS
+    assert sum(held) + tenants < LIMIT - OWN_SESSIONS  # a session holds each lock
+
+
+def test_a_locked_tenant_gets_no_reserve_and_leaves_others_their_connections() -> None:
+    pools = [pool("shop", 20, 500, 9), pool("till", 12, 500)]
+    sizes = pool_sizes(files(), pools, Room(LIMIT, OWN_SESSIONS, 32, {("shop", "shop"): 20}))
+    assert int(sizes[SIZE]) + int(sizes[RESERVE]) == 20
+
+
+def test_a_few_sessions_behind_a_lock_do_not_cost_their_pool_the_reserve() -> None:
+    room = Room(LIMIT, OWN_SESSIONS, 20, {("shop", "shop"): 3})
+    assert pool_sizes(files(), [pool("shop", 20, 500, 9)], room)[RESERVE] == USUAL[RESERVE]
 
 
 @pytest.mark.parametrize(("tenants", "poolers"), [(60, 1), (20, 3)])
@@ -59,8 +80,8 @@ def test_many_tenants_that_are_locked_together_get_one_each(tenants: int, pooler
 
 
 @pytest.mark.parametrize("poolers", [1, 3])
-def test_one_locked_tenant_gets_all_that_its_role_may_have(poolers: int) -> None:
-    assert lock(1, poolers, 0) == [54]
+def test_long_transactions_get_all_that_their_role_may_have(poolers: int) -> None:
+    assert lock(1, poolers, 0, is_seen=False) == [54]
 
 
 def test_tenants_that_wait_together_get_equal_parts() -> None:
@@ -71,7 +92,7 @@ def test_tenants_that_wait_together_get_equal_parts() -> None:
 
 @pytest.mark.parametrize("poolers", [1, 3])
 def test_locked_roles_do_not_reach_the_limit_of_their_database(poolers: int) -> None:
-    held = [count // poolers for count in lock(2, poolers, 0)]
+    held = [count // poolers for count in lock(2, poolers, 0, is_seen=False)]
     pools = [pool(f"t{at}", count, 500, 9) | {"database": "app"} for at, count in enumerate(held)]
     room = Room(LIMIT, OWN_SESSIONS + sum(held) * (poolers - 1), sum(held))
     limit = int(pool_sizes(files(poolers), pools, room)[PER_DATABASE])

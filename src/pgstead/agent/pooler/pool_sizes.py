@@ -3,7 +3,8 @@
 The limits in PgBouncer's files hold one role or database, and several that wait for locks would
 fill the server together. A pool takes `default_pool_size` as fast as it can log in, and
 `reserve_pool_size` only after its clients have waited for seconds. No connection that is in a
-transaction can be taken back, so growth is granted here before it happens.
+transaction can be taken back, so growth is granted here before it happens. Behind a lock, more
+connections gain little and are kept long, so the more sessions wait for locks, the less is granted.
 """
 
 from __future__ import annotations
@@ -17,6 +18,10 @@ from pgstead.agent.pooler.room import Room, held
 
 SIZE, RESERVE = "default_pool_size", "reserve_pool_size"
 PER_ROLE, PER_DATABASE = "max_user_connections", "max_db_connections"
+
+_CAUTION = 20
+"""How fast the pools' size falls with the part of the server that waits for locks. The default
+server then has room for more than 15 tenants that are locked one after another."""
 
 
 def has_tenants(files: Mapping[str, str], pools: Rows) -> bool:
@@ -58,6 +63,10 @@ def pool_sizes(
         usual[PER_DATABASE] = str(max(part, granted + (room.size - room.share) // 2))
     granted = max(granted, total(1))
     most = max((need.wanted for need in needs), default=0)
+    parts = poolers + 1 + _CAUTION * sum(room.locked.values()) / room.limit
+    if locked := [held(pool) for pool in pools if _is_locked(pool, room)]:
+        # All pools have one reserve, and the locked ones would be the first to take it.
+        most = min(most, max(min(locked), int((room.size - taken) / parts / len(locked))))
     largest = next((size for size in range(most, 1, -1) if total(size) <= granted), 1)
 
     free = room.size - total(largest) - (poolers - 1) * max(total(largest) - room.own, 0)
@@ -66,10 +75,10 @@ def pool_sizes(
     def leaves_room(size: int) -> bool:
         """As much again as the waiting pools would take, or else one that begins to wait."""
         growth = sum(max(min(asked, size) - counted, 0) for asked, counted in waiting)
-        return (poolers + 1) * max(growth, size) <= free
+        return parts * max(growth, size) <= free
 
     size = next(filter(leaves_room, range(int(usual[SIZE]), 1, -1)), 1)
-    if total(most) <= min(granted, room.share):
+    if not locked and total(most) <= min(granted, room.share):
         return {**usual, SIZE: str(size)}
     if total(size) > total(largest):  # that room is not free before some pools have shrunk
         size = largest
@@ -93,6 +102,12 @@ def _need(pool: Mapping[str, str], per_role: int, *, keeps_idle: bool) -> _Need:
     has, needs_one = held(pool), _has_clients(pool) if keeps_idle else bool(waiting)
     wanted, asked = max(has + waiting * has_waited, needs_one), has + waiting if waiting else 0
     return _Need(int(pool["sv_active"]), min(wanted, per_role), min(asked, per_role))
+
+
+def _is_locked(pool: Mapping[str, str], room: Room) -> bool:
+    """Whether its clients queue, while most of its sessions wait for locks."""
+    locked = room.locked.get((pool["database"], pool["user"]), 0)
+    return pool["cl_waiting"] != "0" and 2 * locked > held(pool)
 
 
 def _has_clients(pool: Mapping[str, str]) -> bool:

@@ -22,6 +22,15 @@ _COUNT = """SELECT current_setting('max_connections')::int
   - coalesce(current_setting('reserved_connections', true), '0')::int, count(*)
 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE datid IS NOT NULL AND usesysid IS NOT NULL"""
 
+_LOCKED = """SELECT
+  (pg_identify_object_as_address('pg_database'::regclass, datid, 0)).object_names[1],
+  pg_get_userbyid(usesysid), count(*)
+FROM pg_catalog.pg_lock_status() AS lock JOIN pg_catalog.pg_stat_get_activity(NULL) USING (pid)
+WHERE NOT granted AND datid IS NOT NULL AND usesysid IS NOT NULL
+  AND ((to_jsonb(lock) ->> 'waitstart')::timestamptz > now() - interval '0.2 s') IS NOT TRUE
+GROUP BY datid, usesysid"""
+"""Hosts of tenants often hide pg_database, and PostgreSQL 13 has no column `waitstart`."""
+
 _SERVER_STATES = ("sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login", "sv_being_canceled")
 
 _APART_SECONDS, _FRESH_SECONDS = 0.5, 10.0
@@ -33,11 +42,13 @@ class Room(NamedTuple):
     """The server refuses applications beyond its `limit` of sessions.
 
     When it was asked, it had so many of `others`. Our `own` are those of then that are left.
+    So many of all were `locked`, by database and role: they had to wait for a lock.
     """
 
     limit: int
     others: int
     own: int = 0
+    locked: Mapping[tuple[str, str], int] = {}
 
     @property
     def size(self) -> int:
@@ -85,7 +96,11 @@ class RoomGauge:
         place = {**self._place, "dbname": database}
         with suppress(OSError), closing(Session(**place, **_login(auth_file))) as server:
             limit, sessions = map(int, server.rows(_COUNT)[0])
-            before, self.room = self.room, Room(limit, max(sessions - connections, 0), connections)
+            locked: dict[tuple[str, str], int] = {}
+            with suppress(OSError):  # the right to see locks was revoked, until the next `up`
+                locked = {(name, role): int(count) for name, role, count in server.rows(_LOCKED)}
+            others = max(sessions - connections, 0)
+            before, self.room = self.room, Room(limit, others, connections, locked)
             if before is None or _differ(before.others, self.room.others):
                 self._due_at = -math.inf  # those may be our own, which were just ending
 

@@ -42,9 +42,11 @@ begin
   if to_regrole('pg_use_reserved_connections') is not null then
     grant pg_use_reserved_connections to pgbouncer;
   end if;
-  if not has_function_privilege('pgbouncer', 'pg_stat_get_activity(integer)', 'execute') then
-    grant execute on function pg_stat_get_activity to pgbouncer;  -- it counts the sessions
-  end if;
+  foreach one in array '{{pg_stat_get_activity(integer), pg_lock_status()}}'::text[] loop
+    if not has_function_privilege('pgbouncer', one, 'execute') then  -- it counts the sessions
+      execute 'grant execute on function ' || one || ' to pgbouncer';
+    end if;
+  end loop;
 end $$;
 grant connect on database postgres to pgbouncer;
 grant usage on schema pgbouncer to pgbouncer;
@@ -60,6 +62,7 @@ select bool_and(
   and (coalesce(current_setting('reserved_connections', true), '0') = '0'
     or pg_has_role(pooler.oid, to_regrole('pg_use_reserved_connections'), 'usage'))
   and has_function_privilege(pooler.oid, 'pg_stat_get_activity(integer)', 'execute')
+  and has_function_privilege(pooler.oid, 'pg_lock_status()', 'execute')
   and has_schema_privilege(pooler.oid, pronamespace, 'usage')
   and array(select grantee from aclexplode(proacl) where grantee <> proowner) = array[pooler.oid]
   and not exists (
