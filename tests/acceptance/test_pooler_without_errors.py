@@ -11,7 +11,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
@@ -267,7 +267,7 @@ def test_tenants_that_are_locked_together_leave_room_for_another(server: Stack) 
 
 
 def test_tenants_that_are_locked_one_after_another_leave_room(server: Stack) -> None:
-    names = [f"locked{number}" for number in range(15)]
+    names = [f"locked{number}" for number in range(12)]
     edit(server, modules={"db": tenants(["shop", *names])})
     with psycopg.connect(server.dsn("--admin"), autocommit=True) as admin:
         admin.execute("REVOKE ALL ON pg_stat_activity, pg_locks, pg_database FROM public")
@@ -278,8 +278,31 @@ def test_tenants_that_are_locked_one_after_another_leave_room(server: Stack) -> 
         locked_tenants(server.dsn("--admin"), [pooled], *groups, clients=60) as locked,
         psycopg.connect(pooled, user="shop", dbname="shop", **LOGIN) as other,
     ):
-        assert locked.waiting(role=names[0]) < 30
+        assert locked.waiting(role=names[0]) < 40
         assert other.execute("SELECT 1").fetchone() == (1,)
+
+
+def test_jobs_that_queue_for_a_lock_get_the_reserve(server: Stack) -> None:
+    edit(server, modules={"db": tenants(["shop", *LOCKED])})
+    server.up()
+    with ExitStack() as opened:
+        *workers, web = (
+            opened.enter_context(
+                closing(
+                    psycopg.connect(server.dsn("--pooled"), user="shop", dbname="shop", **LOGIN)
+                )
+            )
+            for _ in range(51)
+        )
+        for worker in workers:
+            worker.pgconn.send_query(b"SELECT pg_advisory_xact_lock(1), pg_sleep(1)")
+        queued = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory'"
+        with psycopg.connect(server.dsn("--admin"), autocommit=True) as admin:
+            eventually(lambda: admin.execute(queued).fetchall()[0][0] > 35, 30)
+            assert web.execute("SELECT 1").fetchone() == (1,)
+            admin.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'shop'"
+            )
 
 
 def test_locked_roles_leave_room_for_another_role_of_their_database(server: Stack) -> None:

@@ -56,17 +56,19 @@ def test_long_transactions_leave_room_for_another(tenants: int, poolers: int, ap
 
 
 @pytest.mark.parametrize("apart", [0, 1, 3, GLANCES, 6 * GLANCES])
-@pytest.mark.parametrize(("tenants", "poolers"), [(16, 1), (8, 3)])
+@pytest.mark.parametrize(("tenants", "poolers"), [(14, 1), (6, 3)])
 def test_locked_tenants_leave_room_for_another(tenants: int, poolers: int, apart: int) -> None:
     held = lock(tenants, poolers, apart)
     assert min(held) >= 1
     assert sum(held) + tenants < LIMIT - OWN_SESSIONS  # a session holds each lock
 
 
-def test_a_locked_tenant_gets_no_reserve_and_leaves_others_their_connections() -> None:
-    pools = [pool("shop", 20, 500, 9), pool("till", 12, 500)]
-    sizes = pool_sizes(files(), pools, Room(LIMIT, OWN_SESSIONS, 32, {("shop", "shop"): 20}))
-    assert int(sizes[SIZE]) + int(sizes[RESERVE]) == 20
+def test_one_locked_tenant_takes_a_third_and_leaves_others_the_usual_size() -> None:
+    (taken,) = lock(1, 1, 0)
+    assert int(USUAL[SIZE]) <= taken <= LIMIT // 3
+    room = Room(LIMIT, OWN_SESSIONS, taken, {("shop", "shop"): taken})
+    pools = [pool("shop", taken, 500, 9), pool("till", 1, 16)]
+    assert pool_sizes(files(), pools, room)[SIZE] == USUAL[SIZE]
 
 
 def test_a_few_sessions_behind_a_lock_do_not_cost_their_pool_the_reserve() -> None:

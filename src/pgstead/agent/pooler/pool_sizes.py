@@ -19,9 +19,9 @@ from pgstead.agent.pooler.room import Room, held
 SIZE, RESERVE = "default_pool_size", "reserve_pool_size"
 PER_ROLE, PER_DATABASE = "max_user_connections", "max_db_connections"
 
-_CAUTION = 20
-"""How fast the pools' size falls with the part of the server that waits for locks. The default
-server then has room for more than 15 tenants that are locked one after another."""
+_CAUTION = 30
+"""How fast the pools' size falls with the part of the server that waits for locks. The longest
+queue does not count, so that one lock leaves all pools their usual size."""
 
 
 def has_tenants(files: Mapping[str, str], pools: Rows) -> bool:
@@ -63,7 +63,8 @@ def pool_sizes(
         usual[PER_DATABASE] = str(max(part, granted + (room.size - room.share) // 2))
     granted = max(granted, total(1))
     most = max((need.wanted for need in needs), default=0)
-    parts = poolers + 1 + _CAUTION * sum(room.locked.values()) / room.limit
+    caution = _CAUTION * sum(sorted(room.locked.values())[:-1]) / room.limit
+    parts = poolers * (1 + caution) + 1
     if locked := [held(pool) for pool in pools if _is_locked(pool, room)]:
         # All pools have one reserve, and the locked ones would be the first to take it.
         most = min(most, max(min(locked), int((room.size - taken) / parts / len(locked))))

@@ -16,20 +16,12 @@ from typing import NamedTuple
 
 from pgstead.agent.daemon.libpq import Session
 from pgstead.agent.pooler.console import Rows, count_pools
+from pgstead.agent.pooler.lock_queues import LOCK_QUEUES, LockQueues
 
 _COUNT = """SELECT current_setting('max_connections')::int
   - current_setting('superuser_reserved_connections')::int
   - coalesce(current_setting('reserved_connections', true), '0')::int, count(*)
 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE datid IS NOT NULL AND usesysid IS NOT NULL"""
-
-_LOCKED = """SELECT
-  (pg_identify_object_as_address('pg_database'::regclass, datid, 0)).object_names[1],
-  pg_get_userbyid(usesysid), count(*)
-FROM pg_catalog.pg_lock_status() AS lock JOIN pg_catalog.pg_stat_get_activity(NULL) USING (pid)
-WHERE NOT granted AND datid IS NOT NULL AND usesysid IS NOT NULL
-  AND ((to_jsonb(lock) ->> 'waitstart')::timestamptz > now() - interval '0.2 s') IS NOT TRUE
-GROUP BY datid, usesysid"""
-"""Hosts of tenants often hide pg_database, and PostgreSQL 13 has no column `waitstart`."""
 
 _SERVER_STATES = ("sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login", "sv_being_canceled")
 
@@ -42,7 +34,7 @@ class Room(NamedTuple):
     """The server refuses applications beyond its `limit` of sessions.
 
     When it was asked, it had so many of `others`. Our `own` are those of then that are left.
-    So many of all were `locked`, by database and role: they had to wait for a lock.
+    So many of all were `locked`, by database and role: their queue for a lock stood still.
     """
 
     limit: int
@@ -74,6 +66,7 @@ class RoomGauge:
         self.room: Room | None = None
         self._asked_at = self._due_at = -math.inf
         self._connections = 0
+        self._queues = LockQueues()
         self._asking = threading.Thread()
 
     def refresh(self, database: str, auth_file: str, pools: Rows) -> None:
@@ -98,7 +91,7 @@ class RoomGauge:
             limit, sessions = map(int, server.rows(_COUNT)[0])
             locked: dict[tuple[str, str], int] = {}
             with suppress(OSError):  # the right to see locks was revoked, until the next `up`
-                locked = {(name, role): int(count) for name, role, count in server.rows(_LOCKED)}
+                locked = self._queues.standing(server.rows(LOCK_QUEUES))
             others = max(sessions - connections, 0)
             before, self.room = self.room, Room(limit, others, connections, locked)
             if before is None or _differ(before.others, self.room.others):
