@@ -29,8 +29,11 @@ def names(stack: Stack) -> Iterator[list[str]]:
 
 def test_locked_tenants_leave_room_and_can_cancel(stack: Stack, names: list[str]) -> None:
     pooled, groups = stack.dsn("--pooled"), (names[:1], names[1:2], names[2:])
-    with locked_tenants(stack.dsn("--admin"), [pooled], *groups) as locked:
-        assert locked.waiting(role=names[0]) < 31 < locked.waiting() < 65
+    with (
+        psycopg.connect(pooled),  # else the first would count as the only application
+        locked_tenants(stack.dsn("--admin"), [pooled], *groups, clients=40) as locked,
+    ):
+        assert locked.waiting(role=names[0]) < 36 < locked.waiting() < 70
         locked.cancel_first()
         with psycopg.connect(pooled) as other:
             assert other.execute("SELECT 1").fetchone() == (1,)
