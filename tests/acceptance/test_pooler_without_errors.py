@@ -27,7 +27,7 @@ from pgstead.clients.postgres import Login
 from pgstead.errors import ClientError
 from pgstead.membership import POOLER, StandaloneServer
 from support import debian
-from support.locked_tenants import LOGIN, locked_tenants, outcome, tenants
+from support.locked_tenants import LOGIN, locked_tenants, made_by_hand, outcome, refusal, tenants
 from support.members import eventually, kill, mains, members, poolers, processes, session_of
 from support.processes import suspended, those
 from support.stack import UNTUNED, Stack, stack_in
@@ -185,13 +185,31 @@ def test_many_tenants_are_moved_before_and_after_a_switchover_s_pause(stack: Sta
         assert [client.execute("SELECT 1").fetchone() for client in clients] == [(1,)] * len(names)
 
 
+def each_pooler(stack: Stack) -> list[str]:
+    pooled = stack.dsn("--pooled")
+    hosts = str(conninfo_to_dict(pooled)["host"]).split(",")
+    return [make_conninfo(pooled, host=host, port=6432) for host in hosts]
+
+
+def test_locked_tenants_that_were_made_by_hand_leave_room_at_all_poolers(stack: Stack) -> None:
+    stack.becomes_whole()
+    names = [f"by_hand{number}" for number in range(6)]
+    direct, each = stack.dsn("--admin"), each_pooler(stack)
+    with (
+        made_by_hand(direct, each, names),
+        locked_tenants(direct, each, *([name] for name in names), clients=90) as locked,
+    ):
+        assert locked.waiting(role=names[0]) < 50
+        for pooler in each:
+            with psycopg.connect(pooler) as other:
+                assert other.execute("SELECT 1").fetchone() == (1,)
+
+
 def test_locked_tenants_that_use_all_poolers_leave_room_for_another(stack: Stack) -> None:
     edit(stack, postgres=tenants(LOCKED))
     stack.up()
     stack.becomes_whole()
-    pooled = stack.dsn("--pooled")
-    hosts = str(conninfo_to_dict(pooled)["host"]).split(",")
-    each = [make_conninfo(pooled, host=host, port=6432) for host in hosts]
+    each = each_pooler(stack)
     with locked_tenants(stack.dsn("--admin"), each, LOCKED) as locked:
         assert locked.waiting() > 40
         for pooler in each:
@@ -251,6 +269,20 @@ def test_a_cancel_request_passes_the_large_pool_of_an_only_role(server: Stack) -
     ) as locked:
         assert locked.waiting() > 80
         locked.cancel_first()
+
+
+def test_an_only_role_that_is_locked_in_one_database_is_served_in_another(server: Stack) -> None:
+    edit(server, modules={"db": tenants(["shop"])})
+    server.up()
+    direct, pooled = server.dsn("--admin"), server.dsn("--pooled")
+    with psycopg.connect(direct, autocommit=True) as admin:
+        admin.execute("CREATE DATABASE till")
+    with (
+        locked_tenants(direct, [pooled], ["shop"], clients=120) as locked,
+        psycopg.connect(pooled, user="shop", dbname="till", connect_timeout=20, **LOGIN) as other,
+    ):
+        assert locked.waiting() < 50
+        assert other.execute("SELECT 1").fetchone() == (1,)
 
 
 def test_tenants_that_are_locked_together_leave_room_for_another(server: Stack) -> None:
@@ -394,8 +426,7 @@ def test_a_port_that_is_taken_leaves_the_pooler_as_it_is(server: Stack) -> None:
             assert moved.info.port == 6440
         assert client.execute("SELECT 1").fetchone() == (1,)
     eventually(lambda: len(poolers(server, "db")) == 1, 30)
-    with pytest.raises(psycopg.OperationalError, match="refused"):
-        psycopg.connect(before)
+    eventually(lambda: "refused" in refusal(before), 30)
 
 
 def test_a_crash_spares_former_processes_and_a_stop_does_not(server: Stack) -> None:

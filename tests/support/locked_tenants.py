@@ -27,6 +27,32 @@ def tenants(names: Sequence[str]) -> dict[str, Any]:
     return {"roles": dict.fromkeys(names, LOGIN), "databases": {name: {} for name in names}}
 
 
+def refusal(dsn: str, **place: Any) -> str:
+    """The error of a login; empty if there is none."""
+    try:
+        psycopg.connect(dsn, **place).close()
+    except psycopg.OperationalError as error:
+        return str(error)
+    return ""
+
+
+@contextmanager
+def made_by_hand(direct: str, poolers: Sequence[str], names: Sequence[str]) -> Iterator[None]:
+    """A role and a database for each. PgBouncer 1.18 learns of new roles only after a moment."""
+    with psycopg.connect(direct, autocommit=True) as admin:
+        for name in names:
+            admin.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{LOGIN['password']}'".encode())
+            admin.execute(f"CREATE DATABASE {name} STRATEGY file_copy".encode())
+        try:
+            last = {"user": names[-1], "dbname": names[-1], **LOGIN}
+            eventually(lambda: not any(refusal(pooler, **last) for pooler in poolers), 30)
+            yield
+        finally:
+            for name in names:
+                admin.execute(f"DROP DATABASE {name} (FORCE)".encode())
+                admin.execute(f"DROP ROLE {name}".encode())
+
+
 @dataclass(frozen=True)
 class Locked:
     admin: Connection

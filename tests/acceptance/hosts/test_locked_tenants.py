@@ -2,36 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import psycopg
 import pytest
 
-from support.locked_tenants import LOGIN, locked_tenants
+from support.locked_tenants import locked_tenants, made_by_hand
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
 
-@pytest.fixture
-def names(stack: Stack) -> Iterator[list[str]]:
-    """Of roles and databases that are made by hand, so that only the pooler limits them."""
+def test_locked_tenants_leave_room_and_can_cancel(stack: Stack) -> None:
+    """Only the pooler limits roles that are made by hand, and the first is its only client."""
     names = [f"locked{number}" for number in range(6)]
-    with psycopg.connect(stack.dsn("--admin"), autocommit=True) as admin:
-        for name in names:
-            admin.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{LOGIN['password']}'".encode())
-            admin.execute(f"CREATE DATABASE {name} STRATEGY file_copy".encode())
-        yield names
-        for name in names:
-            admin.execute(f"DROP DATABASE {name} (FORCE)".encode())
-            admin.execute(f"DROP ROLE {name}".encode())
-
-
-def test_locked_tenants_leave_room_and_can_cancel(stack: Stack, names: list[str]) -> None:
-    pooled, groups = stack.dsn("--pooled"), (names[:1], names[1:2], names[2:])
+    direct, pooled = stack.dsn("--admin"), stack.dsn("--pooled")
     with (
-        psycopg.connect(pooled),  # else the first would count as the only application
-        locked_tenants(stack.dsn("--admin"), [pooled], *groups, clients=40) as locked,
+        made_by_hand(direct, [pooled], names),
+        locked_tenants(direct, [pooled], names[:1], names[1:2], names[2:], clients=40) as locked,
     ):
         assert locked.waiting(role=names[0]) < 36 < locked.waiting() < 70
         locked.cancel_first()

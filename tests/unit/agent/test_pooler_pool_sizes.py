@@ -125,6 +125,21 @@ def test_the_files_hold_for_an_only_role_and_a_chosen_size() -> None:
         assert pool_sizes(given, full, room) == {RESERVE: "0", PER_DATABASE: "0", **given}
 
 
+def test_a_locked_pool_that_is_alone_gets_no_reserve_on_a_shared_server() -> None:
+    room = Room(LIMIT, OWN_SESSIONS, 20, {("shop", "shop"): 20}, is_shared=True)
+    sizes = pool_sizes({**USUAL, PER_ROLE: "70"}, [pool("shop", 20, 500, 9)], room)
+    assert int(sizes[SIZE]) + int(sizes[RESERVE]) <= LIMIT // 3
+
+
+def test_a_pooler_leaves_room_for_the_poolers_that_the_server_has_seen() -> None:
+    def size(poolers: int) -> int:
+        room = Room(LIMIT, 50, 20, poolers=poolers, is_shared=True)
+        pools = [pool("shop", 20), pool("till", 0, 500)]
+        return int(pool_sizes({**USUAL, PER_ROLE: "70"}, pools, room)[SIZE])
+
+    assert size(3) < size(1)
+
+
 def test_a_pooler_keeps_to_its_part_until_the_server_has_told_its_room() -> None:
     pools = [pool(f"t{number}", 1, 500) for number in range(6)]
     assert pool_sizes(files(3), pools, None)[SIZE] == "2"

@@ -101,9 +101,10 @@ class Keeper:
         return totals["used_servers"], totals["used_clients"] - totals["login_clients"]
 
     def _fit_sizes(self, pools: Rows) -> None:
-        if has_tenants(self._files, pools) or self._idle.has_many(pools):
+        closely = has_tenants(self._files, pools, self._gauge.room) or self._idle.has_many(pools)
+        if closely or RESERVE in self._files:
             database = self._values.get("auth_dbname") or "postgres"  # 1.18 has none
-            self._gauge.refresh(database, self._files["auth_file"], pools)
+            self._gauge.refresh(database, self._files["auth_file"], pools, closely=closely)
         keeps_idle = self._values[IDLE_TIMEOUT] != self._files[IDLE_TIMEOUT]
         sizes = pool_sizes(self._files, pools, self._gauge.room, keeps_idle=keeps_idle)
         # A reload may have restored the files' sizes since the look.

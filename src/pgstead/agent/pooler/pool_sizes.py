@@ -24,11 +24,12 @@ _CAUTION = 30
 queue does not count, so that one lock leaves all pools their usual size."""
 
 
-def has_tenants(files: Mapping[str, str], pools: Rows) -> bool:
-    """Whether several roles divide the server, and their pools have no size of the user's."""
+def has_tenants(files: Mapping[str, str], pools: Rows, room: Room | None) -> bool:
+    """Whether several pools may divide the server, and they have no size of the user's."""
     if RESERVE not in files or PER_ROLE not in files:
         return False
-    return PER_DATABASE in files or len({pool["user"] for pool in pools if _has_clients(pool)}) > 1
+    is_shared = room is not None and room.is_shared
+    return is_shared or PER_DATABASE in files or sum(map(_has_clients, pools)) > 1
 
 
 def pool_sizes(
@@ -41,7 +42,7 @@ def pool_sizes(
     soon have one.
     """
     usual = {name: files.get(name, "0") for name in (SIZE, RESERVE, PER_ROLE, PER_DATABASE)}
-    if not has_tenants(files, pools):
+    if not has_tenants(files, pools, room):
         return usual
     part = int(files.get(PER_DATABASE, files[PER_ROLE]))
     room = room or Room(part, 0)
@@ -56,7 +57,7 @@ def pool_sizes(
 
     # Other poolers may grow like this one, as far as their connections show that they are in use.
     # The server tells neither what they were granted, nor what they took since it was asked.
-    poolers = min(max(room.limit // part, 1), 1 + room.others / max(room.own, 1))
+    poolers = min(max(room.limit // part, room.poolers, 1), 1 + room.others / max(room.own, 1))
     more = int(max(room.share - room.own, 0) / (poolers + 1 if poolers > 1 else 1))
     granted = min(room.share, max(taken, room.own + more))
     if PER_DATABASE in files:  # the locked roles of a database must not reach it, but others may

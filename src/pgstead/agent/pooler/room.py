@@ -20,8 +20,17 @@ from pgstead.agent.pooler.lock_queues import LOCK_QUEUES, LockQueues
 
 _COUNT = """SELECT current_setting('max_connections')::int
   - current_setting('superuser_reserved_connections')::int
-  - coalesce(current_setting('reserved_connections', true), '0')::int, count(*)
+  - coalesce(current_setting('reserved_connections', true), '0')::int, count(*),
+  count(DISTINCT client_addr) FILTER (WHERE pg_get_userbyid(usesysid) = current_user),
+  (NOT has_table_privilege('pg_catalog.pg_roles', 'select')
+    OR NOT has_table_privilege('pg_catalog.pg_database', 'select'))::int
 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE datid IS NOT NULL AND usesysid IS NOT NULL"""
+
+_IS_SHARED = """SELECT
+  (SELECT count(*) > 1 FROM pg_catalog.pg_roles WHERE rolcanlogin
+    AND NOT (rolsuper OR rolreplication OR rolname IN (current_user, 'rewind')))
+  OR (SELECT count(*) > 1 FROM pg_catalog.pg_database
+    WHERE NOT datistemplate AND datname <> 'postgres')"""
 
 _SERVER_STATES = ("sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login", "sv_being_canceled")
 
@@ -35,12 +44,16 @@ class Room(NamedTuple):
 
     When it was asked, it had so many of `others`. Our `own` are those of then that are left.
     So many of all were `locked`, by database and role: their queue for a lock stood still.
+    So many `poolers` were connected. It `is_shared` if it has several applications' roles or
+    databases, whoever made them.
     """
 
     limit: int
     others: int
     own: int = 0
     locked: Mapping[tuple[str, str], int] = {}
+    poolers: int = 1
+    is_shared: bool = False
 
     @property
     def size(self) -> int:
@@ -69,15 +82,16 @@ class RoomGauge:
         self._queues = LockQueues()
         self._asking = threading.Thread()
 
-    def refresh(self, database: str, auth_file: str, pools: Rows) -> None:
-        """Begin to ask, if the answer may be another by now."""
+    def refresh(self, database: str, auth_file: str, pools: Rows, *, closely: bool) -> None:
+        """Begin to ask when it is time or clients wait; `closely` also when the pools change."""
         _, is_connected, longest_wait = count_pools(pools)
         # The server does not show a login that is under way.
         connections = sum(held(pool) - int(pool["sv_login"]) for pool in pools)
         now = time.monotonic()
         if self.room and connections < self.room.own:
             self.room = self.room._replace(own=connections)
-        is_due = longest_wait or _differ(connections, self._connections) or now >= self._due_at
+        has_changed = closely and _differ(connections, self._connections)
+        is_due = longest_wait or has_changed or now >= self._due_at
         is_free = now >= self._asked_at + _APART_SECONDS and not self._asking.is_alive()
         if is_connected and is_due and is_free:
             self._asked_at, self._due_at, self._connections = now, now + _FRESH_SECONDS, connections
@@ -88,13 +102,14 @@ class RoomGauge:
     def _ask(self, database: str, auth_file: str, connections: int) -> None:
         place = {**self._place, "dbname": database}
         with suppress(OSError), closing(Session(**place, **_login(auth_file))) as server:
-            limit, sessions = map(int, server.rows(_COUNT)[0])
+            limit, sessions, poolers, hides_tenants = map(int, server.rows(_COUNT)[0])
+            is_shared = bool(hides_tenants) or server.rows(_IS_SHARED) == [["t"]]
             locked: dict[tuple[str, str], int] = {}
             with suppress(OSError):  # the right to see locks was revoked, until the next `up`
                 locked = self._queues.standing(server.rows(LOCK_QUEUES))
-            others = max(sessions - connections, 0)
-            before, self.room = self.room, Room(limit, others, connections, locked)
-            if before is None or _differ(before.others, self.room.others):
+            before, others = self.room, max(sessions - connections, 0)
+            self.room = Room(limit, others, connections, locked, poolers, is_shared)
+            if before is None or (is_shared and _differ(before.others, others)):
                 self._due_at = -math.inf  # those may be our own, which were just ending
 
 
