@@ -27,7 +27,15 @@ from pgstead.clients.postgres import Login
 from pgstead.errors import ClientError
 from pgstead.membership import POOLER, StandaloneServer
 from support import debian
-from support.locked_tenants import LOGIN, locked_tenants, made_by_hand, outcome, refusal, tenants
+from support.locked_tenants import (
+    LOGIN,
+    busy_tenant,
+    locked_tenants,
+    made_by_hand,
+    outcome,
+    refusal,
+    tenants,
+)
 from support.members import eventually, kill, mains, members, poolers, processes, session_of
 from support.processes import suspended, those
 from support.stack import UNTUNED, Stack, stack_in
@@ -312,6 +320,25 @@ def test_tenants_that_are_locked_one_after_another_leave_room(server: Stack) -> 
     ):
         assert locked.waiting(role=names[0]) < 40
         assert other.execute("SELECT 1").fetchone() == (1,)
+
+
+def test_a_busy_tenant_gives_connections_back_to_those_that_come_later(server: Stack) -> None:
+    names = [f"later{number}" for number in range(40)]
+    edit(server, modules={"db": tenants(["shop", *names])})
+    server.up()
+    pooled, sessions = server.dsn("--pooled"), "SELECT count(*) FROM pg_stat_activity"
+    with (
+        busy_tenant(pooled, "shop"),
+        psycopg.connect(server.dsn("--admin"), autocommit=True) as admin,
+        ExitStack() as opened,
+    ):
+        eventually(
+            lambda: admin.execute(f"{sessions} WHERE usename = 'shop'").fetchall()[0][0] > 62
+        )
+        for name in names:
+            later = opened.enter_context(psycopg.connect(pooled, user=name, dbname=name, **LOGIN))
+            later.execute("SELECT pg_sleep(0.2)")  # its transaction stays open
+        assert admin.execute(f"{sessions} WHERE usename LIKE 'later%'").fetchone() == (40,)
 
 
 def test_jobs_that_queue_for_a_lock_get_the_reserve(server: Stack) -> None:

@@ -1,12 +1,14 @@
-"""Tenants whose pooled clients all wait for a migration's locks."""
+"""Tenants whose pooled clients all wait, for a migration's locks or for each other."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
+from threading import Event
 from typing import Any
 
 import psycopg
@@ -51,6 +53,26 @@ def made_by_hand(direct: str, poolers: Sequence[str], names: Sequence[str]) -> I
             for name in names:
                 admin.execute(f"DROP DATABASE {name} (FORCE)".encode())
                 admin.execute(f"DROP ROLE {name}".encode())
+
+
+@contextmanager
+def busy_tenant(pooled: str, name: str, clients: int = 200) -> Iterator[None]:
+    """Its pool never has an unused connection. An error of a client is raised at the end."""
+    ended = Event()
+
+    def work() -> None:
+        with psycopg.connect(pooled, user=name, dbname=name, autocommit=True, **LOGIN) as client:
+            while not ended.is_set():
+                client.execute("SELECT pg_sleep(1)", prepare=False)
+
+    with ThreadPoolExecutor(clients) as threads:
+        working = [threads.submit(work) for _ in range(clients)]
+        try:
+            yield
+        finally:
+            ended.set()
+        for worker in working:
+            worker.result()
 
 
 @dataclass(frozen=True)

@@ -159,6 +159,7 @@ def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) ->
             "alter function pgbouncer.secret_of owner to app",
             "alter schema pgbouncer owner to app",
             "revoke connect on database postgres from public, pgbouncer",
+            "revoke select on pg_roles from public",
             "grant execute on function pgbouncer.secret_of to app",
             (
                 "drop schema pgbouncer cascade; set role app; create schema pgbouncer;"
@@ -174,4 +175,6 @@ def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) ->
                 " from pg_proc where proname = 'secret_of'"
             )
             assert found.fetchall() == [("postgres", False, False)]
+        server.execute("set role pgbouncer; table pg_roles; reset role")
+        server.execute("grant select on pg_roles to public")
     psycopg.connect(stack.dsn("--pooled")).close()

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
+
+from pgstead.agent.common.sql import quote_ident
 
 Rows = Sequence[Mapping[str, str]]
 
@@ -13,6 +16,8 @@ PASSWORD_CHECK = "pgstead_password_check"  # noqa: S105 - a name
 
 REPORT = "syslog_ident"
 """The setting into which `supervisor.py` writes `Former`. It has no effect without `syslog`."""
+
+_LONGEST_ARGUMENT = 63
 
 
 class Former(NamedTuple):
@@ -28,6 +33,12 @@ def former_processes(settings: Mapping[str, str]) -> Former:
     """From the newest one's SHOW CONFIG."""
     report = settings.get(REPORT, "")
     return Former(*json.loads(report)) if report.startswith("[") else Former()
+
+
+def argument(database: str) -> str | None:
+    """Its name in a command; None if that is too long for the console, which counts the quotes."""
+    word = database if re.fullmatch(r"\w+", database, re.ASCII) else quote_ident(database)
+    return word if len(word.encode()) <= _LONGEST_ARGUMENT else None
 
 
 def is_logging_in(rows: Iterable[Mapping[str, str]]) -> bool:

@@ -12,11 +12,10 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
-from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.wait import attempts, wait_until
 from pgstead.agent.daemon.libpq import Session, SqlError
 from pgstead.agent.pooler.cancel_requests import (
@@ -24,10 +23,11 @@ from pgstead.agent.pooler.cancel_requests import (
     settings_for_cancels,
     waiting_cancels,
 )
-from pgstead.agent.pooler.console import PASSWORD_CHECK, Rows, count_pools, is_logging_in
+from pgstead.agent.pooler.console import PASSWORD_CHECK, Rows, argument, count_pools, is_logging_in
 from pgstead.agent.pooler.idle_connections import IDLE_TIMEOUT, IdleConnections, deserted_databases
-from pgstead.agent.pooler.pool_sizes import RESERVE, SIZE, has_tenants, pool_sizes
-from pgstead.agent.pooler.room import RoomGauge
+from pgstead.agent.pooler.pool_sizes import PER_ROLE, RESERVE, SIZE, has_tenants, pool_sizes
+from pgstead.agent.pooler.room import RoomGauge, held
+from pgstead.agent.pooler.shortages import databases_to_reconnect, shortages
 
 _OWN = "pgbouncer"
 """The name of the console's database, and of the pooler's role."""
@@ -81,7 +81,8 @@ class Keeper:
             self._fit_sizes(pools)
             size = int(self._values[SIZE])
             few = max(_FEW_LOGINS, room.limit // 25 if room else 0)
-            most_servers = servers + few if size > 1 else math.inf
+            can_shrink = size > 1 or any(held(pool) > few for pool in pools)
+            most_servers = servers + few if can_shrink else math.inf
             known_clients, cancels_at = clients, math.inf
             if holds_cancels(pools, size):
                 known_clients = clients if self._pass_cancel_requests(pools) else -1
@@ -101,7 +102,9 @@ class Keeper:
         return totals["used_servers"], totals["used_clients"] - totals["login_clients"]
 
     def _fit_sizes(self, pools: Rows) -> None:
-        closely = has_tenants(self._files, pools, self._gauge.room) or self._idle.has_many(pools)
+        room = self._gauge.room
+        is_divided = has_tenants(self._files, pools, room)
+        closely = is_divided or self._idle.has_many(pools)
         if closely or RESERVE in self._files:
             database = self._values.get("auth_dbname") or "postgres"  # 1.18 has none
             self._gauge.refresh(database, self._files["auth_file"], pools, closely=closely)
@@ -110,15 +113,20 @@ class Keeper:
         # A reload may have restored the files' sizes since the look.
         self._values |= {name: "" for name in sizes if sizes[name] != self._files.get(name, "0")}
         self._set(sizes)
+        if is_divided and room and (found := shortages(pools, room, int(sizes[PER_ROLE]))):
+            self._reconnect(databases_to_reconnect(found, self._ask("SHOW SERVERS")))
 
     def _fit_idle_connections(self, pools: Rows) -> None:
         usual, now = self._files[IDLE_TIMEOUT], self._values[IDLE_TIMEOUT]
         names = deserted_databases(pools) if now != usual else ()
         servers = self._ask("SHOW SERVERS") if names else []
-        for name in self._idle.to_close([row for row in servers if row["database"] in names]):
-            with suppress(SqlError):  # the console does not take every name
-                self._ask(f"RECONNECT {quote_ident(name)}")
+        self._reconnect(self._idle.to_close([row for row in servers if row["database"] in names]))
         self._set({IDLE_TIMEOUT: self._idle.timeout(usual, now, pools, self._gauge.room)})
+
+    def _reconnect(self, databases: Iterable[str]) -> None:
+        for word in filter(None, map(argument, databases)):
+            with suppress(SqlError):  # it may have another encoding
+                self._ask(f"RECONNECT {word}")
 
     def _pass_cancel_requests(self, pools: Rows) -> bool:
         """Whether none is left."""

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from pgstead.agent.pooler.console import Rows
 from pgstead.agent.pooler.room import Room, held
+from pgstead.agent.pooler.shortages import shortages
 
 SIZE, RESERVE = "default_pool_size", "reserve_pool_size"
 PER_ROLE, PER_DATABASE = "max_user_connections", "max_db_connections"
@@ -63,10 +64,11 @@ def pool_sizes(
     if PER_DATABASE in files:  # the locked roles of a database must not reach it, but others may
         usual[PER_DATABASE] = str(max(part, granted + (room.size - room.share) // 2))
     granted = max(granted, total(1))
-    most = max((need.wanted for need in needs), default=0)
+    fair = [shortage.size for shortage in shortages(pools, room, int(files[PER_ROLE]))]
+    most = min([max((need.wanted for need in needs), default=0), *fair])
     caution = _CAUTION * sum(sorted(room.locked.values())[:-1]) / room.limit
     parts = poolers * (1 + caution) + 1
-    if locked := [held(pool) for pool in pools if _is_locked(pool, room)]:
+    if locked := [held(pool) for pool in pools if room.is_locked(pool)]:
         # All pools have one reserve, and the locked ones would be the first to take it.
         most = min(most, max(min(locked), int((room.size - taken) / parts / len(locked))))
     largest = next((size for size in range(most, 1, -1) if total(size) <= granted), 1)
@@ -79,8 +81,8 @@ def pool_sizes(
         growth = sum(max(min(asked, size) - counted, 0) for asked, counted in waiting)
         return parts * max(growth, size) <= free
 
-    size = next(filter(leaves_room, range(int(usual[SIZE]), 1, -1)), 1)
-    if not locked and total(most) <= min(granted, room.share):
+    size = next(filter(leaves_room, range(min([int(usual[SIZE]), *fair]), 1, -1)), 1)
+    if not (locked or fair) and total(most) <= min(granted, room.share):
         return {**usual, SIZE: str(size)}
     if total(size) > total(largest):  # that room is not free before some pools have shrunk
         size = largest
@@ -104,12 +106,6 @@ def _need(pool: Mapping[str, str], per_role: int, *, keeps_idle: bool) -> _Need:
     has, needs_one = held(pool), _has_clients(pool) if keeps_idle else bool(waiting)
     wanted, asked = max(has + waiting * has_waited, needs_one), has + waiting if waiting else 0
     return _Need(int(pool["sv_active"]), min(wanted, per_role), min(asked, per_role))
-
-
-def _is_locked(pool: Mapping[str, str], room: Room) -> bool:
-    """Whether its clients queue, while most of its sessions wait for locks."""
-    locked = room.locked.get((pool["database"], pool["user"]), 0)
-    return pool["cl_waiting"] != "0" and 2 * locked > held(pool)
 
 
 def _has_clients(pool: Mapping[str, str]) -> bool:

@@ -21,7 +21,8 @@ from pgstead.agent.pooler.lock_queues import LOCK_QUEUES, LockQueues
 _COUNT = """SELECT current_setting('max_connections')::int
   - current_setting('superuser_reserved_connections')::int
   - coalesce(current_setting('reserved_connections', true), '0')::int, count(*),
-  count(DISTINCT client_addr) FILTER (WHERE pg_get_userbyid(usesysid) = current_user),
+  count(*) FILTER (WHERE pg_get_userbyid(usesysid) = current_user
+    AND application_name <> 'pgbouncer-logins'),
   (NOT has_table_privilege('pg_catalog.pg_roles', 'select')
     OR NOT has_table_privilege('pg_catalog.pg_database', 'select'))::int
 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE datid IS NOT NULL AND usesysid IS NOT NULL"""
@@ -44,8 +45,8 @@ class Room(NamedTuple):
 
     When it was asked, it had so many of `others`. Our `own` are those of then that are left.
     So many of all were `locked`, by database and role: their queue for a lock stood still.
-    So many `poolers` were connected. It `is_shared` if it has several applications' roles or
-    databases, whoever made them.
+    At most so many `poolers` were connected. It `is_shared` if it has several applications' roles
+    or databases, whoever made them.
     """
 
     limit: int
@@ -64,6 +65,11 @@ class Room(NamedTuple):
     def share(self) -> int:
         """So many leave an eighth of the server for those who come later."""
         return self.size - self.limit // 8
+
+    def is_locked(self, pool: Mapping[str, str]) -> bool:
+        """Whether its clients queue, while most of its sessions wait for locks."""
+        locked = self.locked.get((pool["database"], pool["user"]), 0)
+        return pool["cl_waiting"] != "0" and 2 * locked > held(pool)
 
 
 def held(pool: Mapping[str, str]) -> int:

@@ -47,6 +47,9 @@ begin
       execute 'grant execute on function ' || one || ' to pgbouncer';
     end if;
   end loop;
+  if not has_table_privilege('pgbouncer', 'pg_catalog.pg_roles', 'select') then
+    grant select on pg_catalog.pg_roles to pgbouncer;  -- PgBouncer 1.18 needs a list of the roles
+  end if;
 end $$;
 grant connect on database postgres to pgbouncer;
 grant usage on schema pgbouncer to pgbouncer;
@@ -63,6 +66,7 @@ select bool_and(
     or pg_has_role(pooler.oid, to_regrole('pg_use_reserved_connections'), 'usage'))
   and has_function_privilege(pooler.oid, 'pg_stat_get_activity(integer)', 'execute')
   and has_function_privilege(pooler.oid, 'pg_lock_status()', 'execute')
+  and has_table_privilege(pooler.oid, 'pg_catalog.pg_roles', 'select')
   and has_schema_privilege(pooler.oid, pronamespace, 'usage')
   and array(select grantee from aclexplode(proacl) where grantee <> proowner) = array[pooler.oid]
   and not exists (
