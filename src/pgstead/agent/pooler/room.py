@@ -89,15 +89,18 @@ class RoomGauge:
         self._asking = threading.Thread()
 
     def refresh(self, database: str, auth_file: str, pools: Rows, *, closely: bool) -> None:
-        """Begin to ask when it is time or clients wait; `closely` also when the pools change."""
+        """Begin to ask when it is time or clients wait; `closely` also if pools change or are large."""
         _, is_connected, longest_wait = count_pools(pools)
         # The server does not show a login that is under way.
         connections = sum(held(pool) - int(pool["sv_login"]) for pool in pools)
         now = time.monotonic()
         if self.room and connections < self.room.own:
             self.room = self.room._replace(own=connections)
-        has_changed = closely and _differ(connections, self._connections)
-        is_due = longest_wait or has_changed or now >= self._due_at
+        has_changed = _differ(connections, self._connections)
+        # Busy pools must hear soon that tenants of another pooler need their connections.
+        is_busy = any(pool["cl_waiting"] != "0" and held(pool) > 1 for pool in pools)
+        is_tight = is_busy and self.room is not None and connections > self.room.share * 3 // 4
+        is_due = longest_wait or (closely and (has_changed or is_tight)) or now >= self._due_at
         is_free = now >= self._asked_at + _APART_SECONDS and not self._asking.is_alive()
         if is_connected and is_due and is_free:
             self._asked_at, self._due_at, self._connections = now, now + _FRESH_SECONDS, connections
