@@ -89,7 +89,7 @@ class RoomGauge:
         self._asking = threading.Thread()
 
     def refresh(self, database: str, auth_file: str, pools: Rows, *, closely: bool) -> None:
-        """Begin to ask when it is time or clients wait; `closely` also if pools change or are large."""
+        """Begin to ask when it is time or clients wait; `closely` also if the room may be less."""
         _, is_connected, longest_wait = count_pools(pools)
         # The server does not show a login that is under way.
         connections = sum(held(pool) - int(pool["sv_login"]) for pool in pools)
