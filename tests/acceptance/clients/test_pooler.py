@@ -155,11 +155,13 @@ def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) ->
 def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) -> None:
     with psycopg.connect(stack.dsn("--admin", "--database", "postgres"), autocommit=True) as server:
         server.execute("grant create, connect on database postgres to app")
+        server.execute("revoke select on pg_roles from public")
+        server.execute("set role pgbouncer; table pg_roles; reset role")
         for statement in (
             "alter function pgbouncer.secret_of owner to app",
             "alter schema pgbouncer owner to app",
             "revoke connect on database postgres from public, pgbouncer",
-            "revoke select on pg_roles from public",
+            "revoke select on pg_roles from pgbouncer",
             "grant execute on function pgbouncer.secret_of to app",
             (
                 "drop schema pgbouncer cascade; set role app; create schema pgbouncer;"

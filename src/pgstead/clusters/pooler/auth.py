@@ -47,10 +47,8 @@ begin
       execute 'grant execute on function ' || one || ' to pgbouncer';
     end if;
   end loop;
-  if not has_table_privilege('pgbouncer', 'pg_catalog.pg_roles', 'select') then
-    grant select on pg_catalog.pg_roles to pgbouncer;  -- PgBouncer 1.18 needs a list of the roles
-  end if;
 end $$;
+grant select on pg_catalog.pg_roles to pgbouncer;  -- 1.18 lists the roles, also if PUBLIC may not
 grant connect on database postgres to pgbouncer;
 grant usage on schema pgbouncer to pgbouncer;
 grant execute on function pgbouncer.secret_of to pgbouncer;
