@@ -225,6 +225,28 @@ def test_locked_tenants_that_use_all_poolers_leave_room_for_another(stack: Stack
                 assert other.execute("SELECT 1").fetchone() == (1,)
 
 
+def test_busy_tenants_give_connections_back_to_those_at_another_pooler(stack: Stack) -> None:
+    """The busy tenants' transactions are short, so no client of theirs waits for long."""
+    edit(stack, postgres=tenants(LOCKED))
+    stack.up()
+    stack.becomes_whole()
+    later = [f"later{number}" for number in range(30)]
+    direct, (first, second) = stack.dsn("--admin"), each_pooler(stack)
+    sessions = "SELECT count(*) FROM pg_stat_activity WHERE usename LIKE %s"
+    with (
+        made_by_hand(direct, [second], later),
+        psycopg.connect(direct, autocommit=True) as admin,
+        ExitStack() as opened,
+    ):
+        for name in LOCKED:
+            opened.enter_context(busy_tenant(first, name, 40, 0.1))
+        eventually(lambda: admin.execute(sessions, ["locked%"]).fetchall()[0][0] > 50)
+        for name in later:
+            client = opened.enter_context(psycopg.connect(second, user=name, dbname=name, **LOGIN))
+            client.execute("SELECT pg_sleep(0.3)")  # its transaction stays open
+        assert admin.execute(sessions, ["later%"]).fetchone() == (len(later),)
+
+
 def test_a_switchover_fails_only_the_locked_transactions_that_it_ends(stack: Stack) -> None:
     edit(stack, postgres=tenants(LOCKED))
     stack.up()

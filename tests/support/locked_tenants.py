@@ -56,14 +56,14 @@ def made_by_hand(direct: str, poolers: Sequence[str], names: Sequence[str]) -> I
 
 
 @contextmanager
-def busy_tenant(pooled: str, name: str, clients: int = 200) -> Iterator[None]:
+def busy_tenant(pooled: str, name: str, clients: int = 200, seconds: float = 1) -> Iterator[None]:
     """Its pool never has an unused connection. An error of a client is raised at the end."""
     ended = Event()
 
     def work() -> None:
         with psycopg.connect(pooled, user=name, dbname=name, autocommit=True, **LOGIN) as client:
             while not ended.is_set():
-                client.execute("SELECT pg_sleep(1)", prepare=False)
+                client.execute("SELECT pg_sleep(%s)", [seconds], prepare=False)
 
     with ThreadPoolExecutor(clients) as threads:
         working = [threads.submit(work) for _ in range(clients)]
