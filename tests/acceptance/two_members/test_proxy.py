@@ -46,6 +46,13 @@ def log_from_now(stack: Stack) -> Callable[[], str]:
     return lambda: re.sub(r"(?m)^\[.*\n", "", file.read_text()[start:])
 
 
+def state_file(stack: Stack) -> Path:
+    configuration = (stack.machine("load-balancer-1") / "etc/haproxy/haproxy.cfg").read_text()
+    states = re.search(r"server-state-file '?([^'\n]+)", configuration)
+    assert states
+    return Path(states[1])
+
+
 def test_each_endpoint_has_its_servers(stack: Stack) -> None:
     leader = stack.leader()
     standby = next(name for name in stack.roles() if name != leader)
@@ -207,15 +214,12 @@ def test_a_new_haproxy_sends_no_client_to_a_server_that_it_has_not_checked(stack
         return len(in_recovery) >= 6
 
     dsn, before = make_conninfo(stack.dsn(), target_session_attrs="any"), workers(stack)
-    configuration = (stack.machine("load-balancer-1") / "etc/haproxy/haproxy.cfg").read_text()
-    states = re.search(r"server-state-file '?([^'\n]+)", configuration)
-    assert states
     with frozen(stack, standby, only="patroni"):
         for pid in mains(stack, "load-balancer-1", "haproxy"):
             os.kill(pid, signal.SIGSTOP)  # its supervisor starts it again once it has ended
             for worker in before:
                 os.kill(worker, signal.SIGKILL)
-            Path(states[1]).unlink()  # as in a reboot
+            state_file(stack).unlink()  # as in a reboot
             os.kill(pid, signal.SIGKILL)
         eventually(lambda: not workers(stack) & before, DEADLINE)
         eventually(ask, DEADLINE)
@@ -244,6 +248,24 @@ def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack:
             assert all(is_cut(session) for session in sessions)
     stack.becomes_whole()
     eventually(lambda: len(workers(stack)) == 1, DEADLINE)
+
+
+def test_a_reload_just_after_a_change_of_leader_cuts_no_session(stack: Stack) -> None:
+    """The new worker begins with the states of a second ago, in which the leader is down."""
+    stack.becomes_whole()
+    standby = next(name for name in stack.roles() if name != stack.leader())
+    states = state_file(stack)
+    eventually(lambda: bool(re.search(rf"primary_checks \d+ {standby} \S+ 0 ", states.read_text())))
+    stale = states.read_text()
+    stack.run("switchover", str(stack.file), "--yes")
+    with psycopg.connect(stack.dsn(), autocommit=True) as session:
+        with frozen(stack, standby, only="patroni"):
+            states.write_text(stale)
+            reload(stack)
+            session.execute("SELECT pg_sleep(1.1)")  # the old worker looks once a second
+        eventually(lambda: members(stack).up("primary") == {standby}, DEADLINE)
+        assert session.execute("SELECT pg_is_in_recovery()").fetchone() == (False,)
+    stack.becomes_whole()
 
 
 @pytest.mark.exhaustive

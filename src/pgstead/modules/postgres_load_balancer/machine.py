@@ -224,6 +224,7 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
         RELOAD,
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
+        rechecks=not context.unreachable,  # not worth replacing a machine for
         checked=checked,
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
         connecting_seconds=round(connecting, 1) if is_current else 0,
