@@ -219,14 +219,15 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
     hands_over = is_current and haproxy.statistics.enabled
     suspends_checks = is_current and haproxy.read_only.enabled and bool(haproxy.members)
     connecting = (_retries(haproxy) + 1) * seconds(haproxy.timeouts.connect)
+    cut = haproxy.checks.shutdown_sessions_on_marked_down
     # Keeps what HAProxy itself does not keep across a reload, and closes ports.
     yield _lua(
         RELOAD,
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
-        rechecks=not context.unreachable,  # not worth replacing a machine for
+        rechecks=cut and not context.unreachable,  # not worth replacing a machine for
         checked=checked,
-        cut=haproxy.checks.shutdown_sessions_on_marked_down,
+        cut=cut,
         connecting_seconds=round(connecting, 1) if is_current else 0,
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
@@ -235,7 +236,6 @@ def _scripts(variables: PostgresLoadBalancer, context: Context) -> Iterator[File
     )
     if is_current:
         # Ends the sessions of a server that is down.
-        cut = haproxy.checks.shutdown_sessions_on_marked_down
         yield _lua(SESSIONS, admin_socket=path(ADMIN_SOCKET), cut=cut)
     if suspends_checks:
         # Spares the members the checks that can only fail.

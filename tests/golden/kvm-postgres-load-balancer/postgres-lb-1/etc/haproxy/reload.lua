@@ -13,8 +13,6 @@ local PAUSE = 1 -- seconds
 local BACKEND, ADDRESS, STATE, SINCE, CHECK, PORT, COLUMNS = 2, 5, 6, 10, 11, 19, 20
 local FIRST_RESULT = 3 -- a lower status means that no check has ended yet
 local DOWN = "0"
-local NO_RESULT = "1"
-local CHECK_FLAGS, CONFIGURED, ENABLED, PAUSED = 14, 2, 4, 8
 
 -- A row of words for each server, as the worker that checks sees it; none if it does not answer.
 local function servers()
@@ -46,8 +44,6 @@ local function keep(rows)
   local lines = { "1" } -- the version of the format
   for _, words in ipairs(rows) do
     words[SINCE] = "0" -- it would differ each second
-    -- It may have become the leader by the next reload, so only a new check may cut its sessions.
-    if words[STATE] == DOWN then words[CHECK] = NO_RESULT end
     lines[#lines + 1] = table.concat(words, " ", 1, COLUMNS)
   end
   local text = table.concat(lines, "\n") .. "\n"
