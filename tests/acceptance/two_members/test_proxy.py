@@ -250,6 +250,26 @@ def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack:
     eventually(lambda: len(workers(stack)) == 1, DEADLINE)
 
 
+@pytest.mark.exhaustive
+def test_a_reload_just_after_a_failover_gives_up_the_frozen_leader(stack: Stack) -> None:
+    """The new worker begins with the states of a second ago, in which that one is up."""
+    stack.becomes_whole()
+    servers, states, former = members(stack), state_file(stack), stack.leader()
+    eventually(lambda: bool(re.search(rf"primary_checks \d+ {former} \S+ 2 ", states.read_text())))
+    stale, successor = states.read_text(), servers.postgres.keys() - {former}
+    with frozen(stack, former):
+        eventually(lambda: servers.up("primary") == successor, DEADLINE)
+        down = rf"primary_checks \d+ {former} \S+ 0 "
+        eventually(lambda: bool(re.search(down, states.read_text())))
+        logged = log_from_now(stack)
+        states.write_text(stale)
+        reload(stack)
+        eventually(lambda: f"primary_checks/{former} is DOWN" in logged(), DEADLINE)
+        assert f"primary_checks/{former} failed" not in logged().partition(f"{former} is DOWN")[0]
+        assert servers.up("primary") == successor
+    stack.becomes_whole()
+
+
 def test_a_reload_just_after_a_change_of_leader_cuts_no_session(stack: Stack) -> None:
     """The new worker begins with the states of a second ago, in which the leader is down."""
     stack.becomes_whole()

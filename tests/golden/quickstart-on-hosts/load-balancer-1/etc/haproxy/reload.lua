@@ -47,8 +47,7 @@ local function keep(rows)
   local lines = { "1" } -- the version of the format
   for _, words in ipairs(rows) do
     words[SINCE] = "0" -- it would differ each second
-    -- It may have become the leader by the next reload, so only a new check may cut its sessions.
-    if words[STATE] == DOWN then words[CHECK] = NO_RESULT end
+    words[CHECK] = NO_RESULT -- the leader may change before the next worker reads this
     words[CHECK_FLAGS] = tonumber(words[CHECK_FLAGS]) | ENABLED -- whatever checks.lua has suspended
     lines[#lines + 1] = table.concat(words, " ", 1, COLUMNS)
   end
@@ -110,6 +109,24 @@ core.register_task(function()
     if old and seconds_left <= 0 then cut(rows) elseif old then seconds_left = seconds_left - PAUSE end
     core.sleep(PAUSE)
   end
+end)
+
+-- A leader that is up only by the file has been replaced once another passes its check. If it is
+-- frozen, its own checks would take seconds to tell.
+core.register_task(function()
+  repeat
+    local inherited, has_leader = {}, false
+    for _, server in pairs(core.backends[CHECKED].servers) do
+      local stats = server:get_stats()
+      if stats.status:match("^UP") then
+        local result = stats.check_status or ""
+        if result:match("INI$") then inherited[#inherited + 1] = server end
+        has_leader = has_leader or result:match("L7OK$")
+      end
+    end
+    for _, server in ipairs(has_leader and inherited or {}) do server:check_force_down() end
+    core.msleep(50)
+  until has_leader or #inherited == 0 or tostring(core.get_info().Stopping) == "1"
 end)
 
 -- libpq tries its next host if a connection is refused, but not if it is accepted and closed. So a
