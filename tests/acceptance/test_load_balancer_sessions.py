@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import select
 import socket
 import socketserver
 import subprocess
@@ -202,3 +203,41 @@ def test_no_pool_stays_with_a_dead_leader(own_folder: Path, suite: str) -> None:
         for _ in range(3):
             assert opened.enter_context(sent(own_folder / "pooler", "later")).recv(1) == b"N"
         wait(lambda: leader.questions.count(b"login\n") == len(pools), deadline=3, what="all pools")
+
+
+class StoppingLeader(Leader):
+    """Once it has been watched for `age` seconds, it ends its sessions and refuses logins."""
+
+    def __init__(self, age: float) -> None:
+        super().__init__(0)
+        self.age, self.stopped, self.silent = age, threading.Event(), list[socket.socket]()
+
+    def stop(self) -> None:
+        for session in self.silent:
+            with suppress(OSError):
+                session.shutdown(socket.SHUT_RDWR)
+        self.stopped.set()
+
+    def finish_request(self, request: socket.socket, _address: object) -> None:
+        if not select.select([request], [], [], 0.5)[0] and not self.stopped.is_set():
+            self.silent.append(request)
+            if len(self.silent) == 1:
+                threading.Timer(self.age - 0.5, self.stop).start()
+        with suppress(OSError):
+            if question := request.recv(100):
+                self.questions.append(question)
+                refused = self.stopped.is_set() and b"user" in question
+                request.sendall(b"EC57P03" if refused else b"N")
+
+
+@pytest.mark.parametrize("suite", ["installed", "trixie", "sid"])
+@pytest.mark.parametrize("age", [2, 4.95], ids=["amid a watch", "as a watch ends"])
+def test_no_login_reaches_a_leader_that_stops(own_folder: Path, suite: str, age: float) -> None:
+    leader = StoppingLeader(age)
+    with held_pools(own_folder, suite, leader), sent(own_folder / "admin", "release"):
+        assert leader.stopped.wait(30)
+        wait(lambda: b"user" in leader.questions[-1], deadline=3, what="a doubt")
+        before = len(leader.questions)
+        with sent(own_folder / "pooler", "later"):
+            wait(lambda: len(leader.questions) > before + 10, deadline=30, what="more questions")
+        assert b"later\n" not in leader.questions
