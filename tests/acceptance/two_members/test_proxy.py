@@ -270,21 +270,39 @@ def test_a_reload_just_after_a_failover_gives_up_the_frozen_leader(stack: Stack)
     stack.becomes_whole()
 
 
-def test_a_reload_just_after_a_change_of_leader_cuts_no_session(stack: Stack) -> None:
-    """The new worker begins with the states of a second ago, in which the leader is down."""
+def states_before_a_switchover(stack: Stack) -> str:
+    """Switch over, and give HAProxy's states of a moment ago, in which the new leader is down."""
     stack.becomes_whole()
     standby = next(name for name in stack.roles() if name != stack.leader())
     states = state_file(stack)
     eventually(lambda: bool(re.search(rf"primary_checks \d+ {standby} \S+ 0 ", states.read_text())))
     stale = states.read_text()
     stack.run("switchover", str(stack.file), "--yes")
+    return stale
+
+
+def test_a_reload_just_after_a_change_of_leader_cuts_no_session(stack: Stack) -> None:
+    stale, leader = states_before_a_switchover(stack), stack.leader()
     with psycopg.connect(stack.dsn(), autocommit=True) as session:
-        with frozen(stack, standby, only="patroni"):
-            states.write_text(stale)
+        with frozen(stack, leader, only="patroni"):
+            logged = log_from_now(stack)
+            state_file(stack).write_text(stale)
             reload(stack)
+            eventually(lambda: f"primary_checks/{leader} failed" in logged(), DEADLINE)
             session.execute("SELECT pg_sleep(1.1)")  # the old worker looks once a second
-        eventually(lambda: members(stack).up("primary") == {standby}, DEADLINE)
+        eventually(lambda: members(stack).up("primary") == {leader}, DEADLINE)
         assert session.execute("SELECT pg_is_in_recovery()").fetchone() == (False,)
+    stack.becomes_whole()
+
+
+@pytest.mark.exhaustive
+def test_a_new_leader_that_freezes_at_a_reload_loses_its_sessions(stack: Stack) -> None:
+    stale, leader = states_before_a_switchover(stack), stack.leader()
+    stack.becomes_whole()
+    with psycopg.connect(stack.dsn(), autocommit=True) as session, frozen(stack, leader):
+        state_file(stack).write_text(stale)
+        reload(stack)
+        assert is_cut(session)
     stack.becomes_whole()
 
 

@@ -14,7 +14,7 @@ local PAUSE = 1 -- seconds
 local BACKEND, ADDRESS, STATE, SINCE, CHECK, PORT, COLUMNS = 2, 5, 6, 10, 11, 19, 20
 local FIRST_RESULT = 3 -- a lower status means that no check has ended yet
 local DOWN = "0"
-local NO_RESULT = "1"
+local NO_RESULT, LEADS, DOES_NOT_LEAD = "1", "15", "17"
 local CHECK_FLAGS, CONFIGURED, ENABLED, PAUSED = 14, 2, 4, 8
 
 -- A row of words for each server, as the worker that checks sees it; none if it does not answer.
@@ -58,6 +58,19 @@ local function keep(rows)
   end
 end
 
+local was_up = {} -- by address: whether a later worker has had it for the leader
+
+-- A leader that is down only by the file stays so while its Patroni is silent. That says nothing
+-- against its sessions, unless another member leads.
+local function may_still_lead(words, rows)
+  if words[BACKEND]:match("^read_only") or was_up[words[ADDRESS]] then return false end
+  for _, check in ipairs(rows) do
+    local against = check[ADDRESS] == words[ADDRESS] and DOES_NOT_LEAD or LEADS
+    if check[BACKEND] == CHECKED and check[CHECK] == against then return false end
+  end
+  return true
+end
+
 -- By address: a name may stand for another server after a reload.
 local function cut(rows)
   local down, unchecked = {}, {}
@@ -70,6 +83,7 @@ local function cut(rows)
   for _, words in ipairs(rows) do
     local place = words[BACKEND] .. " " .. words[ADDRESS] .. ":" .. words[PORT]
     down[place] = words[STATE] == DOWN and not unchecked[words[ADDRESS]]
+      and not may_still_lead(words, rows)
   end
   for name, backend in pairs(core.backends) do
     for _, server in pairs(backend.servers) do
@@ -106,6 +120,9 @@ core.register_task(function()
     local rows = servers()
     local old = tostring(core.get_info().Stopping) == "1"
     if #rows > 0 and not old then keep(rows) end
+    for _, words in ipairs(old and rows or {}) do
+      if words[BACKEND] == CHECKED and words[STATE] ~= DOWN then was_up[words[ADDRESS]] = true end
+    end
     if old and seconds_left <= 0 then cut(rows) elseif old then seconds_left = seconds_left - PAUSE end
     core.sleep(PAUSE)
   end
