@@ -296,10 +296,18 @@ def test_a_reload_just_after_a_change_of_leader_cuts_no_session(stack: Stack) ->
 
 
 @pytest.mark.exhaustive
-def test_a_new_leader_that_freezes_at_a_reload_loses_its_sessions(stack: Stack) -> None:
+@pytest.mark.parametrize("has_lease", [True, False], ids=["with its lease", "without"])
+def test_a_new_leader_that_freezes_at_a_reload_loses_its_sessions(
+    stack: Stack, *, has_lease: bool
+) -> None:
+    """Without its lease no worker takes it for up, and only its successor speaks against it."""
     stale, leader = states_before_a_switchover(stack), stack.leader()
     stack.becomes_whole()
+    servers = members(stack)
+    (scope,) = servers.groups.patroni.values()
     with psycopg.connect(stack.dsn(), autocommit=True) as session, frozen(stack, leader):
+        if not has_lease:
+            assert servers.etcd.delete_key(f"{scope.prefix}leader")
         state_file(stack).write_text(stale)
         reload(stack)
         assert is_cut(session)
