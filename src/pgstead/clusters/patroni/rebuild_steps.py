@@ -304,14 +304,30 @@ def _copy(platform: Platform, scope: PatroniScope, found: Examined) -> None:
 
 
 def _confirm_leader(scope: PatroniScope, found: Examined) -> None:
-    """The verdict holds for one leader. Without it, a failover may need this member's data."""
+    """The verdict holds for one leader. Without it, a failover may need this member's data.
+
+    Patroni goes on calling a server the primary that stops, has crashed or has lost the leader
+    key. So the server must run, and etcd must name it.
+    """
     machine = scope.machine_of(found.leader)
-    if machine is None:  # it has left the stack file; Patroni itself never wipes a leader
-        return
-    ask = partial(status_of, scope.members[machine])
-    what = f"{found.leader} to answer"
-    status = latest(ask, bool, deadline=_LEADER_SECONDS, interval=(0.2, 1.0), what=what)
-    if status is None or status.role not in (*LEADER, "primary"):
+
+    def still_leads() -> bool | None:
+        """None while that cannot be told."""
+        status = status_of(scope.members[machine]) if machine else None
+        holder = patroni_view.leader(scope)
+        if holder != found.leader:
+            return None if holder is None else False
+        if machine is None:  # it has left the stack file, so it cannot be asked
+            return True
+        return status.role in (*LEADER, "primary") if status and status.state == "running" else None
+
+    if not latest(
+        still_leads,
+        lambda answer: answer is not None,
+        deadline=_LEADER_SECONDS,
+        interval=(0.2, 1.0),
+        what=f"{found.leader} to confirm that it leads",
+    ):
         raise NotReady(
             f"{found.leader} no longer leads, so the data of {found.member.name} was not removed",
             hint=AGAIN,
