@@ -261,6 +261,8 @@ class _Repairs:
             leads_on=timeline,
             has_control_file=control.exists(),
         )
+        # Reading the WAL may have taken long, and a leader that has died keeps its key for a while.
+        self._ask_leader(view, "SELECT")
         return ahead, timeline
 
     def _copy(self, copies: list[float], timeline: str) -> None:
