@@ -85,8 +85,9 @@ def data_of(stack: Stack, machine: str) -> Path:
 
 
 def remove_traces(stack: Stack, machine: str) -> None:
-    """Delete the data that a rebuild has kept, and the log, whose crashes `status` reports."""
-    for kept in data_of(stack, machine).parent.glob("data.kept-*"):
+    """Delete the data and WAL that a rebuild kept, and the log, whose crashes `status` reports."""
+    folder = data_of(stack, machine).parent
+    for kept in (*folder.glob("data.kept-*"), *folder.glob("data.discarded-wal")):
         shutil.rmtree(kept)
     with session_of(stack) as session:
         session.local_platform.reach(machine).log("patroni").write_bytes(b"")
