@@ -249,10 +249,32 @@ def test_the_holder_of_the_lock_is_healthy_only_while_it_accepts_writes(
     listed = {"members": [{"name": "postgres-1", "role": "leader", "state": "running"}]}
     monkeypatch.setattr(PatroniClient, "answers", lambda _: True)
     monkeypatch.setattr(PatroniClient, "leads", lambda _: is_primary)
+    monkeypatch.setattr(PatroniClient, "status", lambda _: NodeStatus("running", "primary", ""))
     with open_session(file) as session:
         machine = session.machine("postgres-1")
         seen = _patroni(machine, machine.membership, ClusterView.parse(listed))
     assert (seen.state, seen.healthy) == (state, is_primary)
+
+
+@pytest.mark.parametrize(("role", "in_etcd"), [("leader", "running"), ("replica", "streaming")])
+@pytest.mark.parametrize(
+    ("own", "shown"),
+    [("running", ""), ("crashed", "crashed"), ("unknown", SILENT), (None, SILENT)],
+)
+def test_a_member_that_etcd_lists_as_serving_is_healthy_only_while_its_server_runs(
+    told: Status, tmp_path: Path, *, role: str, in_etcd: str, own: str | None, shown: str
+) -> None:
+    listed = ClusterView.parse(
+        {"members": [{"name": "postgres-1", "role": role, "state": in_etcd}]}
+    )
+    status = own and NodeStatus(own, "", "")
+    with open_session(tmp_path / "stack.yaml") as session, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(PatroniClient, "answers", lambda _: True)
+        patch.setattr(PatroniClient, "leads", lambda _: True)
+        patch.setattr("pgstead.operations.status.members.status_of", lambda _: status)
+        machine = session.machine("postgres-1")
+        seen = _patroni(machine, machine.membership, listed)
+    assert (seen.state, seen.healthy) == (shown or in_etcd, not shown)
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])

@@ -101,9 +101,9 @@ def _etcd(machine: Machine, member: EtcdMember, role: str) -> MemberStatus:
 def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) -> MemberStatus:
     """A Patroni member, as its cluster sees it.
 
-    The member itself must answer, too: the cluster still lists one that died a moment ago as
-    healthy. It also lists whoever holds the lock as a running leader, before its promotion has
-    ended and after it has stepped down. Only without etcd does a member's own state matter, which
+    The member itself must agree: the cluster still lists one that died a moment ago as healthy.
+    It also lists whoever holds the lock as a running leader, before its promotion has ended and
+    after it has stepped down. A member that is listed as down is not asked for its state, which
     takes Patroni seconds to tell while PostgreSQL is down.
     """
     listed = view.member(member.name) if view else None
@@ -111,6 +111,8 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     seen = listed if listed and api(member).answers() else None
     if seen and seen.role == "leader" and seen.serves and not api(member).leads():
         seen = replace(seen, state=NO_WRITES)
+    if seen and seen.serves and (state := _server_state(member)) != "running":
+        seen = replace(seen, state=state)
     alone = f"{own.state}, without etcd" if own else SILENT
     return MemberStatus(
         machine.name,
@@ -125,6 +127,12 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
         reason="it does not stream" if seen and seen.state == "running" and not seen.serves else "",
         never_leads=bool(listed.tags.get(NEVER)) if listed else member.never_leads,
     )
+
+
+def _server_state(member: PatroniMember) -> str:
+    """Patroni says `unknown` if its query fails while it takes the server for running."""
+    own = status_of(member)
+    return own.state if own and own.state != "unknown" else SILENT
 
 
 def _balancer(
