@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Self, cast
 
 from pydantic import AfterValidator
 
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.backups.server import Failure
+from pgstead.agent.health.finding import Finding
 from pgstead.clusters import plan_checks
 from pgstead.clusters.backups import calls
 from pgstead.errors import StateError

@@ -16,6 +16,7 @@ from operator import attrgetter
 from types import ModuleType
 
 MODULES = {
+    "agent.alerts.backups": "agent.health.backups",
     "alerts.sending": "alerts.sender",
     "certificates.reading": "certificates.inspection",
     "cli.backup": "cli.backups",
@@ -162,15 +163,15 @@ _REBUILD = {
 
 NAMES = {
     "alerts.limits": {
-        "agent.alerts.limits": "HOUR=AN_HOUR DAY=A_DAY WINDOW=GROWTH_WINDOW LEAST=LEAST_GROWTH"
+        "agent.health.limits": "HOUR=AN_HOUR DAY=A_DAY WINDOW=GROWTH_WINDOW LEAST=LEAST_GROWTH"
         " SOON=FULL_SOON CALM=FULL_LATER ROOM=MUCH_ROOM ETCD_SHARE CERTIFICATE=CERTIFICATE_NOTICE",
-        "agent.alerts.problems": "Filling",
+        "agent.health.problems": "Filling",
     },
     "alerts.news": {
         "agent.alerts.news": "LEADER=LEADERLESS PATIENCE=ALERT_DELAY LEADERS_PATIENCE=URGENT_DELAY"
         " Kind=AlertKind Known Memory=Remembered Message=Alert remembered messages=due_alerts"
         " told=after_telling",
-        "agent.alerts.limits": "DAY=A_DAY",
+        "agent.health.limits": "DAY=A_DAY",
     },
     **{
         module: {
@@ -182,10 +183,10 @@ NAMES = {
     "alerts.sender": {"agent.alerts.delivery": "SECONDS=DELIVERY_SECONDS SHOWN=_SHOWN_ANSWER"},
     "clusters.condition": {
         "_compat": "Problem",
-        "agent.alerts.finding": "about",
-        "agent.alerts.limits": "LEAST_FREE LEAST_SHARE FILLING WAL_FILE LEAST_MEMORY",
+        "agent.health.finding": "about",
+        "agent.health.limits": "LEAST_FREE LEAST_SHARE FILLING WAL_FILE LEAST_MEMORY",
     },
-    "clusters.patroni.slots": {"agent.alerts.problems": "lost_words invalid_words"},
+    "clusters.patroni.slots": {"agent.health.problems": "lost_words invalid_words"},
     "cli.arguments": {"cli.app": "Command"},
     "cli.change": {"cli.destroy": "destroy", "cli.plan": "PENDING plan", "cli.up": "up began"},
     "cli.connect": {"cli.switchover": "switchover"},
@@ -260,7 +261,7 @@ NAMES = {
     },
     "clusters.backups.catalog": {
         "_compat": "call=call_backups",
-        "agent.alerts.limits": "MANY=MANY_WAITING LATE=LATE_WAL SILENT=SILENT_SCHEDULE"
+        "agent.health.limits": "MANY=MANY_WAITING LATE=LATE_WAL SILENT=SILENT_SCHEDULE"
         " STALLED=STALLED_BACKUP",
     },
     "modules.backups.pgbackrest": {"_compat": "reading"},
@@ -348,7 +349,7 @@ NAMES = {
 """Names that left a module, which may be gone: old module, new module, `name` or `old=new`."""
 
 MEMBERS = {
-    "agent.alerts.finding": {"Finding": "about=subject"},
+    "agent.health.finding": {"Finding": "about=subject"},
     "operations.journal": {"Journal": "__call__=entry"},  # `Session.journal` was a method
     "platforms.base": {"Platform": "lower=resources_of"},
     "platforms.hosts.platform": {"HostsPlatform": "lower=resources_of"},

@@ -11,11 +11,11 @@ from typing import Any
 import psycopg
 import pytest
 
-from pgstead.agent.alerts import checks, problems
 from pgstead.agent.alerts.checks_task import AgentChecks
 from pgstead.agent.alerts.machine_checks import CHECKED
-from pgstead.agent.alerts.problems import Filling
 from pgstead.agent.daemon.main import load_agent
+from pgstead.agent.health import checks, problems
+from pgstead.agent.health.problems import Filling
 from pgstead.alerts import service
 from pgstead.clusters.groups import group
 from pgstead.modules.agent.alerts import checks_settings

@@ -17,9 +17,9 @@ import pytest
 
 from pgstead.agent.alerts import delivery
 from pgstead.agent.alerts.delivery import Recipient
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.notifier import Teller, request_for_test
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.limits import A_DAY
 from pgstead.operations.destroy import destroy
 from pgstead.operations.up import up
 from support.alertmanager import PASSWORD, Alertmanager, alertmanager

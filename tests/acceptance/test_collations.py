@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts.queries import CollationReader, SqlAsker
+from pgstead.agent.health.queries import CollationReader, SqlAsker
 from pgstead.clusters.postgres import collations
 from pgstead.clusters.postgres.provider import Target, connected
 from pgstead.errors import Refused

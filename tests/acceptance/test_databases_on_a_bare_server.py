@@ -18,7 +18,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, waiting
-from pgstead.agent.alerts.queries import ServerReader, SqlAsker
+from pgstead.agent.health.queries import ServerReader, SqlAsker
 from pgstead.clients import postgres
 from pgstead.clients.postgres import Login, PostgresClient, bounded, logins
 from pgstead.clusters.pooler import auth

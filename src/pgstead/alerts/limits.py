@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.problems import etcd_space, is_subscribers, uncopied_slots
 from pgstead.agent.common.wait import in_time
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.problems import etcd_space, is_subscribers, uncopied_slots
 from pgstead.clients.http import Https
 from pgstead.clusters.groups import Groups
 from pgstead.clusters.postgres.checks import Answers

@@ -1,6 +1,6 @@
 """The library. Programs import these names from `pgstead`, which loads them on demand."""
 
-from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.health.finding import Finding
 from pgstead.api.results import Change, Plan, Status
 from pgstead.api.stack import Stack, open  # noqa: A004 - as `tarfile.open`
 from pgstead.clusters.backups.catalog import Backups

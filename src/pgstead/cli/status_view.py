@@ -12,8 +12,8 @@ from rich.console import Console, Group
 from rich.table import Table
 from rich.text import Text
 
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.common.units import format_size
+from pgstead.agent.health.finding import Finding
 from pgstead.agent.services.states import ServiceState
 from pgstead.clusters.condition import Condition
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status

@@ -10,8 +10,8 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from pgstead import agent
-from pgstead.agent.alerts.finding import CRASH, START, Finding
-from pgstead.agent.alerts.problems import Disk, Memory, disk_warning, shortages
+from pgstead.agent.health.finding import CRASH, START, Finding
+from pgstead.agent.health.problems import Disk, Memory, disk_warning, shortages
 from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
 from pgstead.agent.rebuild.conditions import removed_segment
 from pgstead.agent.services.reasons import plain_line

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from functools import reduce
 
-from pgstead.agent.alerts.problems import how_to_drop
+from pgstead.agent.health.problems import how_to_drop
 from pgstead.clusters.etcd.membership import growth_refused
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope

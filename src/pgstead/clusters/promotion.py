@@ -17,9 +17,9 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Protocol
 
-from pgstead.agent.alerts.sites import REPLACED, replaced_on
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.failover.cluster import switch_text
+from pgstead.agent.health.sites import REPLACED, replaced_on
 from pgstead.agent.patroni.skipped_timelines import SKIPPED, SKIPPED_TIMELINES
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clients.postgres import Login, PostgresClient, connect

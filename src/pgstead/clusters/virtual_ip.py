@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.problems import holders_problem
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.problems import holders_problem
 from pgstead.agent.services.states import next_step
 from pgstead.clusters import services
 from pgstead.deadline import Question

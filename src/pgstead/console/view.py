@@ -11,8 +11,8 @@ from typing import Any, Literal
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, select_autoescape
 
-from pgstead.agent.alerts.finding import DOWN, STACK_STOPPED
 from pgstead.agent.common.units import counted, format_size
+from pgstead.agent.health.finding import DOWN, STACK_STOPPED
 from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.catalog import Backups
 from pgstead.clusters.inspection import activity, tables

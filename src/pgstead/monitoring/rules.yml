@@ -1,7 +1,7 @@
 # Alert rules for Prometheus; `pgstead metrics --rules` prints them. They hold for all stacks whose
 # metrics come as `pgstead metrics --scrape` says, scraped at least every 30 s.
 #
-# Rules that `pgstead status` checks too have the limits of agent/alerts/limits.py.
+# Rules that `pgstead status` checks too have the limits of agent/health/limits.py.
 #
 # `for` is longer than what pgstead does on purpose: a switchover, a fenced leader and a restart of
 # one server after the other are no alerts.

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pgstead.agent.alerts.checks import COLLATIONS, UNSEEN_COLLATIONS, sorts_differently
-from pgstead.agent.alerts.finding import AGENT_CHECK, NOTICE, Finding
 from pgstead.agent.alerts.succession import takeover_problem
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.failover.cluster import FOLLOWS
 from pgstead.agent.failover.decision import TOO_FEW_STANDBYS
+from pgstead.agent.health.checks import COLLATIONS, UNSEEN_COLLATIONS, sorts_differently
+from pgstead.agent.health.finding import AGENT_CHECK, NOTICE, Finding
 from pgstead.agent.services.states import FAILED, next_step
 from pgstead.clusters import agents, services
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of

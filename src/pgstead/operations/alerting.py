@@ -19,7 +19,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from pgstead.agent.alerts.finding import (
+from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.alerts.notifier import Teller, Turn
+from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
+from pgstead.agent.common.process import log_line
+from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
+from pgstead.agent.daemon.member import member_from
+from pgstead.agent.failover.proof import roster_from
+from pgstead.agent.health.finding import (
     CRASH,
     DISK,
     DOWN,
@@ -30,20 +37,13 @@ from pgstead.agent.alerts.finding import (
     Finding,
     stored_finding,
 )
-from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.notifier import Teller, Turn
-from pgstead.agent.alerts.problems import (
+from pgstead.agent.health.problems import (
     NO_SERVER,
     Filling,
     lost_slot,
     rollback_problem,
 )
-from pgstead.agent.alerts.sites import replaced_on
-from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
-from pgstead.agent.common.process import log_line
-from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
-from pgstead.agent.daemon.member import member_from
-from pgstead.agent.failover.proof import roster_from
+from pgstead.agent.health.sites import replaced_on
 from pgstead.agent.patroni import lost_slots
 from pgstead.alerts import limits, service
 from pgstead.alerts.sender import send

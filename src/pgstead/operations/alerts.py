@@ -10,10 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from pgstead.agent.alerts.delivery import DELIVERY_SECONDS, Recipient, resolve_listed
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.news import trial_alert
 from pgstead.agent.alerts.notifier import Notes, request_for_test
 from pgstead.agent.common.wait import ask_all
+from pgstead.agent.health.finding import Finding
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import TEST_SECONDS, ClusterSender, Sender, senders
 from pgstead.clusters import agents

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
-from pgstead.agent.alerts.finding import DOWN, Finding
+from pgstead.agent.health.finding import DOWN, Finding
 from pgstead.errors import PgsteadError, Refused
 from pgstead.machine import Machine
 from pgstead.operations.session import Session

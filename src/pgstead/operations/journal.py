@@ -336,7 +336,7 @@ class Journal:
     @property
     def lost_slots(self) -> tuple[str, ...]:
         """A sentence for each replication slot that a standalone server lost in a restore."""
-        from pgstead.agent.alerts.problems import lost_words  # noqa: PLC0415 - start-up time
+        from pgstead.agent.health.problems import lost_words  # noqa: PLC0415 - start-up time
 
         names = (name for kept in self.spared.values() for name in kept.slots)
         return tuple(lost_words(name, BY_RESTORE) for name in names)

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
-from pgstead.agent.alerts.finding import NOTICE, Finding, as_finding
 from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.health.finding import NOTICE, Finding, as_finding
 from pgstead.agent.services.states import ServiceState
 from pgstead.clients.pgbouncer import Pools
 from pgstead.clusters.agents import AgentEvent, AgentStatus

@@ -391,7 +391,7 @@ def repository_key(name: str) -> str:
 
 
 def backup_limits(settings: Backup) -> dict[str, Any]:
-    """What `agent.alerts.backups` needs to tell whether backups are late, in seconds and MiB."""
+    """What `agent.health.backups` needs to tell whether backups are late, in seconds and MiB."""
     return {
         "every": min(seconds(settings.incremental), seconds(settings.full)),
         "verify": seconds(settings.verify) if settings.verify else 0,

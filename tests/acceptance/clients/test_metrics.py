@@ -21,8 +21,8 @@ import pytest
 import yaml
 
 from pgstead import monitoring
-from pgstead.agent.alerts import problems
-from pgstead.agent.alerts.finding import about
+from pgstead.agent.health import problems
+from pgstead.agent.health.finding import about
 from pgstead.alerts import limits
 from pgstead.membership import SITE_SLOT
 from pgstead.operations.session import open_session

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts.finding import about
 from pgstead.agent.alerts.news import LEADERLESS, SUCCESSION
 from pgstead.agent.alerts.succession import read_view
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.failover.readiness import trial_problems
+from pgstead.agent.health.finding import about
 from pgstead.alerts.service import watched
 from pgstead.modules.patroni_server.machine import FOLDER, HOOK_SETTINGS
 from pgstead.operations.alerting import View, of_members

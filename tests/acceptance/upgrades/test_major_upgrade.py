@@ -19,7 +19,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from pgstead.agent.alerts.problems import Filling
+from pgstead.agent.health.problems import Filling
 from pgstead.alerts.service import watched
 from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.pooler.pause import paused, settings_of

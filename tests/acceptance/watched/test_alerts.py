@@ -10,15 +10,16 @@ from typing import Any
 import pytest
 import yaml
 
-from pgstead.agent.alerts import machine_checks, news, problems
+from pgstead.agent.alerts import machine_checks, news
 from pgstead.agent.alerts.checks_task import AgentChecks
-from pgstead.agent.alerts.finding import about
 from pgstead.agent.alerts.notifier import request_for_test
 from pgstead.agent.alerts.probes import ending_soon, probe_machines
 from pgstead.agent.alerts.task import ClusterAlerts, ServerAlerts
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.main import load_agent
 from pgstead.agent.daemon.tasks import Agent
+from pgstead.agent.health import problems
+from pgstead.agent.health.finding import about
 from pgstead.alerts.senders import ClusterSender
 from pgstead.clusters.agents import etcd_of
 from pgstead.clusters.groups import group

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from pgstead.agent.alerts.sites import replaced_on
 from pgstead.agent.daemon.etcd import EtcdValue
+from pgstead.agent.health.sites import replaced_on
 from pgstead.agent.patroni import lost_site
 from pgstead.agent.patroni.skipped_timelines import SKIPPED
 from pgstead.agent.rebuild.conditions import LeaderWal

@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts import queries
-from pgstead.agent.alerts.checks import (
+from pgstead.agent.alerts.news import Known, remembered
+from pgstead.agent.health import queries
+from pgstead.agent.health.checks import (
     CheckedServer,
     checks_failed,
     pooler_findings,
     server_findings,
     shown_name,
 )
-from pgstead.agent.alerts.finding import NOTICE, about
-from pgstead.agent.alerts.news import Known, remembered
-from pgstead.agent.alerts.queries import ServerReader, SqlAsker
+from pgstead.agent.health.finding import NOTICE, about
+from pgstead.agent.health.queries import ServerReader, SqlAsker
 
 GB, MILLION = 2**30, 10**6
 SETTINGS = {

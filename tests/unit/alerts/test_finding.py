@@ -5,19 +5,19 @@ from importlib import import_module
 
 import pytest
 
-from pgstead.agent.alerts.backups import backup_finding
-from pgstead.agent.alerts.checks import checks_failed, sorts_differently
-from pgstead.agent.alerts.finding import NOTICE, Finding, stored_finding
 from pgstead.agent.alerts.machine_checks import with_cause
-from pgstead.agent.alerts.problems import (
+from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem
+from pgstead.agent.backups.repository_names import FIRST, SECOND
+from pgstead.agent.health.backups import backup_finding
+from pgstead.agent.health.checks import checks_failed, sorts_differently
+from pgstead.agent.health.finding import NOTICE, Finding, stored_finding
+from pgstead.agent.health.problems import (
     IS_PAUSED,
     Disk,
     disk_warning,
     lost_slot,
     rollback_problem,
 )
-from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem
-from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.operations.results import Status
 
 OF_A_PLACE = {

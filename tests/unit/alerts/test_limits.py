@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from pgstead.agent.alerts.finding import about
-from pgstead.agent.alerts.limits import AN_HOUR
-from pgstead.agent.alerts.problems import Filling
 from pgstead.agent.common.units import rough_span
+from pgstead.agent.health.finding import about
+from pgstead.agent.health.limits import AN_HOUR
+from pgstead.agent.health.problems import Filling
 from pgstead.alerts.limits import running_out, uncopied
 from pgstead.clients.http import Answer, Https
 from pgstead.clusters.condition import Disk

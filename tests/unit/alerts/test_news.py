@@ -1,7 +1,5 @@
 """What is told when: not what passes soon, once at the beginning, once a day, once at the end."""
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.news import (
     ALERT_DELAY,
     LEADERLESS,
@@ -13,7 +11,9 @@ from pgstead.agent.alerts.news import (
     problem_key,
     remembered,
 )
-from pgstead.agent.alerts.problems import IS_PAUSED, NO_STANDBY
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.limits import A_DAY
+from pgstead.agent.health.problems import IS_PAUSED, NO_STANDBY
 
 DOWN = Finding("postgres-2: does not answer", "postgres-2")
 LEADERLESS = Finding("Patroni has no leader", LEADERLESS)

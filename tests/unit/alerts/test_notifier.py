@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.news import Alert
 from pgstead.agent.alerts.notifier import FIRST_RETRY, Notes, Teller
+from pgstead.agent.health.finding import Finding
 from pgstead.alerts.sender import Recipient
 from pgstead.errors import NotReady
 

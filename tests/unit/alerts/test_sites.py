@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts.sites import follower_problems, source_problems
 from pgstead.agent.failover.cluster import FOLLOWS, ClusterState, Member, Mode, Sync
+from pgstead.agent.health.sites import follower_problems, source_problems
 from pgstead.clients.patroni import ClusterMember, ClusterView
 from pgstead.clusters.backups.catalog import Backups, _wrong
 from pgstead.sentinel.election import promotion_obstacle

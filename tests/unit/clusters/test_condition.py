@@ -11,8 +11,8 @@ from typing import Any, cast
 import pytest
 
 from pgstead import redaction
-from pgstead.agent.alerts.problems import disk_of
 from pgstead.agent.common.wait import in_time
+from pgstead.agent.health.problems import disk_of
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, LogLine, Memory
 from pgstead.machine import path, replace_tokens

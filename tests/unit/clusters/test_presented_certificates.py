@@ -12,8 +12,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from pgstead.agent.alerts.finding import about
 from pgstead.agent.certificates.presented import SSL_REQUEST, Validity, expiry_problems
+from pgstead.agent.health.finding import about
 from pgstead.certificates import CertificateRequest, KeyPair, issue, make_authority, read
 from pgstead.clusters import certificates
 from pgstead.machine import Machine, Software

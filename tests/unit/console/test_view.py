@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
-from pgstead.agent.alerts.finding import STACK_STOPPED, Finding
 from pgstead.agent.backups.damaged_pages import DamagedFile
+from pgstead.agent.health.finding import STACK_STOPPED, Finding
 from pgstead.clusters.backups.catalog import Backups, Verified
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.postgres.site_links import SiteLink

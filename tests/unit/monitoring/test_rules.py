@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
-from pgstead.agent.alerts import limits
+from pgstead.agent.health import limits
 from pgstead.membership import SITE_SLOT
 from support import prometheus
 

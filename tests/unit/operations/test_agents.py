@@ -10,9 +10,9 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.problems import NO_LEADER
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.problems import NO_LEADER
 from pgstead.cli import status_view
 from pgstead.cli.app import app
 from pgstead.clusters.agents import AgentStatus, events_from, status_from, tasks_of

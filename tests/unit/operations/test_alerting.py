@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import pytest
 
-from pgstead.agent.alerts.finding import about, stored_finding
 from pgstead.agent.alerts.notifier import Notes, Teller
-from pgstead.agent.alerts.problems import Filling
+from pgstead.agent.health.finding import about, stored_finding
+from pgstead.agent.health.problems import Filling
 from pgstead.alerts.service import Watched
 from pgstead.clusters.condition import Condition, Disk
 from pgstead.clusters.groups import group

@@ -1,1 +1,1 @@
-"""Alerts: which problems there are, which message is due, and who sends it."""
+"""Alerts: what an agent watches, which message is due, and who sends it."""

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 from urllib.parse import urlencode
 
-from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.news import Alert, AlertKind, Incident
+from pgstead.agent.health.limits import A_DAY
 
 ALERTS_PATH = "/api/v2/alerts"
 

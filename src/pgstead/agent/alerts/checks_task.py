@@ -10,18 +10,18 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Any
 
-from pgstead.agent.alerts.checks import (
+from pgstead.agent.alerts.machine_checks import CHECKED, by_subject, least_free
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.health.checks import (
     CheckedServer,
     checks_failed,
     pooler_findings,
     server_findings,
 )
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.machine_checks import CHECKED, by_subject, least_free
-from pgstead.agent.alerts.problems import ANY_FILE
-from pgstead.agent.alerts.queries import ServerReader, member_opener
-from pgstead.agent.daemon.libpq import SqlError, SqlSession
-from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.problems import ANY_FILE
+from pgstead.agent.health.queries import ServerReader, member_opener
 from pgstead.agent.pooler.console import former_processes
 
 _CHECKS_PAUSE = 60.0

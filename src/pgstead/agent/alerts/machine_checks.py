@@ -15,9 +15,15 @@ from contextlib import closing, suppress
 from glob import escape, glob
 from typing import Any
 
-from pgstead.agent.alerts.backups import backup_facts, backup_finding, backup_problems
-from pgstead.agent.alerts.finding import DOWN, NOTICE, Finding, stored_finding
-from pgstead.agent.alerts.problems import (
+from pgstead.agent.backups.repository_names import FIRST, SECOND, backups_title
+from pgstead.agent.common.mounts import mount_of
+from pgstead.agent.common.process import run_program, time_limited
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.daemon.tasks import Agent
+from pgstead.agent.health.backups import backup_facts, backup_finding, backup_problems
+from pgstead.agent.health.finding import DOWN, NOTICE, Finding, stored_finding
+from pgstead.agent.health.problems import (
     Disk,
     Filling,
     Memory,
@@ -26,12 +32,6 @@ from pgstead.agent.alerts.problems import (
     shortages,
     slot_findings,
 )
-from pgstead.agent.backups.repository_names import FIRST, SECOND, backups_title
-from pgstead.agent.common.mounts import mount_of
-from pgstead.agent.common.process import run_program, time_limited
-from pgstead.agent.daemon.libpq import SqlError, SqlSession
-from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.daemon.tasks import Agent
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
 _SELDOM_SECONDS = 60.0

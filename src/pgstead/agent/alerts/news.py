@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from urllib.parse import quote
 
-from pgstead.agent.alerts.finding import about
-from pgstead.agent.alerts.limits import A_DAY
-from pgstead.agent.alerts.problems import IS_PAUSED, NO_STANDBY
+from pgstead.agent.health.finding import about
+from pgstead.agent.health.limits import A_DAY
+from pgstead.agent.health.problems import IS_PAUSED, NO_STANDBY
 
 LEADERLESS, NO_QUORUM, CUT_OFF = "leader", "quorum", "alone"
 """What the urgent problems are about. A member is `CUT_OFF` if it reaches too few of the others."""

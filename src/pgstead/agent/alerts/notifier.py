@@ -20,8 +20,6 @@ from pgstead.agent.alerts.delivery import (
     call_heartbeat,
     deliver,
 )
-from pgstead.agent.alerts.finding import Finding, stored_finding
-from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.news import (
     Alert,
     AlertKind,
@@ -37,6 +35,8 @@ from pgstead.agent.alerts.news import (
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.process import log_line
 from pgstead.agent.common.wait import ask_all
+from pgstead.agent.health.finding import Finding, stored_finding
+from pgstead.agent.health.limits import A_DAY
 
 FIRST_RETRY, LONGEST_RETRY = 10.0, 600.0
 """Seconds until a message that was not accepted is sent again: twice as many each time."""

@@ -16,8 +16,6 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.problems import ANY_FILE, etcd_space
 from pgstead.agent.certificates.presented import (
     Validity,
     expiry_problems,
@@ -27,6 +25,8 @@ from pgstead.agent.certificates.presented import (
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.keys import LEADING_ROLES
 from pgstead.agent.daemon.member import LocalMember, Tls
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.problems import ANY_FILE, etcd_space
 
 _PROBE_SECONDS = 3.0
 

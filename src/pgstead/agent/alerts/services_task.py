@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Any
 
 from pgstead.agent.alerts.machine_checks import CAUSES
-from pgstead.agent.alerts.problems import ANY_FILE
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.health.problems import ANY_FILE
 from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH, crash_recovery
 from pgstead.agent.services.reasons import postgres_reason
 from pgstead.agent.services.states import (

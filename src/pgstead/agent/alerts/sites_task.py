@@ -9,11 +9,11 @@ from dataclasses import replace
 from typing import Any
 
 from pgstead.agent.alerts.machine_checks import backup_findings, by_subject
-from pgstead.agent.alerts.problems import ANY_FILE
-from pgstead.agent.alerts.sites import SITES_QUERY, follower_problems, replaced_on, source_problems
 from pgstead.agent.alerts.task import ClusterAlerts, keep_looking
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.health.problems import ANY_FILE
+from pgstead.agent.health.sites import SITES_QUERY, follower_problems, replaced_on, source_problems
 
 
 @task("alerts")

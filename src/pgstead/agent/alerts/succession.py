@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
-from pgstead.agent.alerts.finding import TAKEOVER, Finding
 from pgstead.agent.alerts.news import LEADERLESS, SUCCESSION
-from pgstead.agent.alerts.problems import NO_LEADER
 from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.keys import RECOVERY
 from pgstead.agent.daemon.member import LocalMember
@@ -15,6 +13,8 @@ from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import Roster, addresses_of, awaited_words
 from pgstead.agent.failover.succession import awaited_members, lacks_leader
 from pgstead.agent.failover.wal_reports import read_wal_reports
+from pgstead.agent.health.finding import TAKEOVER, Finding
+from pgstead.agent.health.problems import NO_LEADER
 
 
 def leaderless_problem(without_watchdog: Sequence[str], words: str = NO_LEADER) -> Finding:

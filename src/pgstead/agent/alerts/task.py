@@ -15,7 +15,6 @@ from dataclasses import replace
 from typing import Any
 
 from pgstead.agent.alerts.delivery import Recipient
-from pgstead.agent.alerts.finding import AGENT_CHECK, BACKUPS, TAKEOVER, Finding, about
 from pgstead.agent.alerts.machine_checks import (
     CAUSES,
     Seldom,
@@ -41,17 +40,6 @@ from pgstead.agent.alerts.probes import (
     pooler_trouble,
     probe_machines,
 )
-from pgstead.agent.alerts.problems import (
-    ANY_FILE,
-    IS_PAUSED,
-    NO_SERVER,
-    NO_STANDBY,
-    Filling,
-    lost_slot,
-    rollback_ended,
-    rollback_problem,
-    uncopied_slots,
-)
 from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem, waiting_problems
 from pgstead.agent.certificates.presented import Validity
 from pgstead.agent.common.wait import in_time
@@ -75,6 +63,18 @@ from pgstead.agent.daemon.keys import (
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.failover.observation import takeover_problems
+from pgstead.agent.health.finding import AGENT_CHECK, BACKUPS, TAKEOVER, Finding, about
+from pgstead.agent.health.problems import (
+    ANY_FILE,
+    IS_PAUSED,
+    NO_SERVER,
+    NO_STANDBY,
+    Filling,
+    lost_slot,
+    rollback_ended,
+    rollback_problem,
+    uncopied_slots,
+)
 
 _ALERTS_PAUSE = 5.0
 """Seconds between two looks at etcd."""

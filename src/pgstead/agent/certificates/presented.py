@@ -12,8 +12,8 @@ from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.limits import CERTIFICATE_NOTICE
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.limits import CERTIFICATE_NOTICE
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """Asks PostgreSQL or PgBouncer to begin TLS (PostgreSQL's manual, "Message Formats")."""

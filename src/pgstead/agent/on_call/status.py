@@ -15,18 +15,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from pgstead.agent.alerts.checks import CheckedServer, server_findings, sorts_differently
-from pgstead.agent.alerts.finding import BACKUPS, DISK, DOWN, NOTICE, UNCHECKED, Finding
-from pgstead.agent.alerts.limits import A_DAY, ETCD_SHARE, LATE_WAL
-from pgstead.agent.alerts.problems import (
-    ANY_FILE,
-    IS_PAUSED,
-    NO_STANDBY,
-    disk_of,
-    holders_problem,
-    shortages,
-)
-from pgstead.agent.alerts.queries import ServerReader
 from pgstead.agent.alerts.succession import (
     ask_awaited,
     leaderless_problem,
@@ -47,6 +35,18 @@ from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.cluster import stored_json
 from pgstead.agent.failover.observation import EtcdView, takeover_problems
 from pgstead.agent.failover.proof import roster_from
+from pgstead.agent.health.checks import CheckedServer, server_findings, sorts_differently
+from pgstead.agent.health.finding import BACKUPS, DISK, DOWN, NOTICE, UNCHECKED, Finding
+from pgstead.agent.health.limits import A_DAY, ETCD_SHARE, LATE_WAL
+from pgstead.agent.health.problems import (
+    ANY_FILE,
+    IS_PAUSED,
+    NO_STANDBY,
+    disk_of,
+    holders_problem,
+    shortages,
+)
+from pgstead.agent.health.queries import ServerReader
 from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
 from pgstead.agent.on_call.isolation import ask_isolated
 from pgstead.agent.on_call.probes import ASK_SECONDS, etcd_state, haproxy_rows, why_not

@@ -20,7 +20,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.alerts.sites import REPLACED, replaced_on
 from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.common.wait import ask_all, attempts
@@ -29,6 +28,7 @@ from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.daemon.web import web_request
+from pgstead.agent.health.sites import REPLACED, replaced_on
 from pgstead.agent.patroni.pre_promote import run_pre_promote
 from pgstead.agent.patroni.skipped_timelines import SKIPPED, SKIPPED_TIMELINES
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from typing import Any
 
-from pgstead.agent.alerts.queries import CollationReader, member_opener
 from pgstead.agent.alerts.succession import read_view
 from pgstead.agent.common.files import read_text, remove_file, write_durably
 from pgstead.agent.common.pgdata import data_version, is_running, read_postmaster
@@ -22,6 +21,7 @@ from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.cluster import stored_json
 from pgstead.agent.failover.observation import EtcdView
+from pgstead.agent.health.queries import CollationReader, member_opener
 from pgstead.agent.postgres.collations import (
     COLLATIONS_TAG,
     DIFFERENT,

@@ -14,9 +14,9 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.limits import MISSING_SLOT
 from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.health.limits import MISSING_SLOT
 from pgstead.agent.patroni.lost_slots import noted
 from pgstead.agent.postgres.log_search import LogSearch
 from pgstead.agent.postgres.slot_readers import MISSING_SLOTS

@@ -8,16 +8,16 @@ from functools import partial
 from typing import Any, TypeVar
 
 from pgstead import deadline
-from pgstead.agent.alerts.backups import (
+from pgstead.agent.backups.damaged_pages import DamagedFile
+from pgstead.agent.backups.listing import INFO_SECONDS
+from pgstead.agent.backups.repository_names import backups_title
+from pgstead.agent.health.backups import (
     backup_facts,
     backup_finding,
     backup_problems,
     backup_warnings,
 )
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.backups.damaged_pages import DamagedFile
-from pgstead.agent.backups.listing import INFO_SECONDS
-from pgstead.agent.backups.repository_names import backups_title
+from pgstead.agent.health.finding import Finding
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.backups.repositories import repositories_of

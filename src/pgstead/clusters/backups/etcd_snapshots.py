@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 
-from pgstead.agent.alerts.backups import backup_finding
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.backups.repository_names import backups_title
+from pgstead.agent.health.backups import backup_finding
+from pgstead.agent.health.finding import Finding
 from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import roles

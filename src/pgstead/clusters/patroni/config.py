@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from pgstead.agent.alerts.problems import lost_words
+from pgstead.agent.health.problems import lost_words
 from pgstead.agent.patroni import lost_slots
 from pgstead.clusters import condition
 from pgstead.clusters.backups import full_wal

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from pgstead.agent.alerts.sites import replaced_on
+from pgstead.agent.health.sites import replaced_on
 from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
 from pgstead.clusters.patroni import view as patroni_view

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from pgstead.agent.alerts.problems import copied_table, how_to_drop, is_subscribers
 from pgstead.agent.common.units import format_size
 from pgstead.agent.failover.cluster import switch_text
+from pgstead.agent.health.problems import copied_table, how_to_drop, is_subscribers
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot, PostgresClient, connect_with_any
 from pgstead.clusters.groups import PatroniScope, patch_config

@@ -1,4 +1,4 @@
-"""The checks of `agent/alerts/checks.py`, made from outside the servers' machines."""
+"""The checks of `agent/health/checks.py`, made from outside the servers' machines."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from pgstead import deadline
-from pgstead.agent.alerts.queries import ServerReader, SqlAsker
+from pgstead.agent.health.queries import ServerReader, SqlAsker
 from pgstead.clients.postgres import CONNECT_SECONDS, Denied
 from pgstead.clusters.groups import Groups, Previous
 from pgstead.clusters.postgres.provider import Target, connected, targets

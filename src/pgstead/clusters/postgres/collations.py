@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from pgstead.agent.alerts.checks import harmless, shown_name
+from pgstead.agent.health.checks import harmless, shown_name
 from pgstead.agent.postgres.collations import (
     COLLATED_DATABASES,
     COLLATIONS_TAG,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from pgstead.agent.alerts.checks import invalid_database
+from pgstead.agent.health.checks import invalid_database
 from pgstead.clients.postgres import DatabaseSeen, PostgresClient, RoleSeen
 from pgstead.membership import POOLER, Database, PostgresAccess, Role
 

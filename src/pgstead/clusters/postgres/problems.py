@@ -8,8 +8,8 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.problems import lost_slot
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.problems import lost_slot
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
 from pgstead.clusters.groups import Previous

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.sites import (
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.sites import (
     SITES_QUERY,
     closed_problem,
     follower_problems,

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
-from pgstead.agent.alerts.checks import harmless, shown_name
 from pgstead.agent.common.units import some
+from pgstead.agent.health.checks import harmless, shown_name
 from pgstead.clients.postgres import AccessLine
 from pgstead.clusters.patroni.settings import PRIMARY_FIRST
 from pgstead.clusters.source.server import REWIND, Source

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.agent.alerts.problems import rollback_ended, rollback_problem
 from pgstead.agent.common.units import format_size, some
+from pgstead.agent.health.problems import rollback_ended, rollback_problem
 from pgstead.clusters.backups.timelines import shown
 from pgstead.errors import PgsteadError
 from pgstead.modules.parts.scripts import call

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from pgstead import agent
-from pgstead.agent.alerts.finding import NOTICE, UNCHECKED, Finding
+from pgstead.agent.health.finding import NOTICE, UNCHECKED, Finding
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import connect
 from pgstead.clusters.backups.full_wal import has_backups

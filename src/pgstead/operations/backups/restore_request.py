@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.alerts.problems import lost_words
 from pgstead.agent.common.units import some
+from pgstead.agent.health.problems import lost_words
 from pgstead.agent.patroni.lost_slots import BY_RESTORE
 from pgstead.errors import NotReady, SpecError
 from pgstead.operations.backups import restore_elsewhere

@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.common.units import format_size, some
+from pgstead.agent.health.finding import Finding
 from pgstead.clusters.imports import catalog, fence, replication, roles
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.clusters.imports.watchdog import Patience

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
-from pgstead.agent.alerts.checks import harmless
+from pgstead.agent.health.checks import harmless
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.clusters.postgres import content, extensions, grants, provider

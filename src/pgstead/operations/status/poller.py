@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from pgstead import deadline
-from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.health.finding import Finding
 from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError, as_pgstead_error

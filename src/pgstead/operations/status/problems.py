@@ -7,15 +7,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.alerts.checks import (
+from pgstead.agent.alerts.succession import leaderless_problem
+from pgstead.agent.health.checks import (
     CheckedServer,
     checks_failed,
     pooler_findings,
     server_findings,
 )
-from pgstead.agent.alerts.finding import DOWN, STACK_STOPPED, UNCHECKED, Finding, as_finding
-from pgstead.agent.alerts.problems import IS_PAUSED, NO_STANDBY
-from pgstead.agent.alerts.succession import leaderless_problem
+from pgstead.agent.health.finding import DOWN, STACK_STOPPED, UNCHECKED, Finding, as_finding
+from pgstead.agent.health.problems import IS_PAUSED, NO_STANDBY
 from pgstead.agent.services.states import next_step
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters.condition import Condition

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from pgstead import deadline
-from pgstead.agent.alerts.checks import shown_name
-from pgstead.agent.alerts.finding import DOWN, PASSWORD, PROBLEM, STACK_STOPPED, UNCHECKED, Finding
 from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.agent.health.checks import shown_name
+from pgstead.agent.health.finding import DOWN, PASSWORD, PROBLEM, STACK_STOPPED, UNCHECKED, Finding
 from pgstead.clusters import virtual_ip
 from pgstead.clusters.condition import Condition
 from pgstead.clusters.groups import Groups, those_made, was_made

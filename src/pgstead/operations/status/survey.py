@@ -11,8 +11,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any
 
-from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.certificates.presented import expiry_problems
+from pgstead.agent.health.finding import Finding
 from pgstead.agent.postgres.work import CRASH_RECOVERY
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters import certificates, condition, services

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from pgstead import deadline
-from pgstead.agent.alerts.finding import DOWN, NOTICE, Finding
 from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.agent.health.finding import DOWN, NOTICE, Finding
 from pgstead.clients.postgres import CONNECT_SECONDS
 from pgstead.clusters import condition, services, work
 from pgstead.clusters.groups import group

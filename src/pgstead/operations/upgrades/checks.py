@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from pgstead.agent.alerts.checks import collation_words
 from pgstead.agent.common.units import format_size, some
+from pgstead.agent.health.checks import collation_words
 from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.catalog import LONGEST
 from pgstead.clusters.client_waits import client_waits

@@ -14,9 +14,9 @@ from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.agent.alerts.limits import MISSING_SLOT
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.health.limits import MISSING_SLOT
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, LOCKED_BY_DUMP
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.finding import Finding
-from pgstead.agent.alerts.limits import SITE_LAG_SECONDS, STANDBY_LAG, WAL_FILE
 from pgstead.agent.common.units import format_size, rough_span
+from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.limits import SITE_LAG_SECONDS, STANDBY_LAG, WAL_FILE
 
 REPLACED = "pgstead_replaced"
 """In `standby_cluster` of a closed site (`patroni/lost_site.py`): the other site's timeline."""

@@ -10,16 +10,16 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.finding import BACKUPS, Finding
-from pgstead.agent.alerts.limits import (
+from pgstead.agent.backups.repository_names import SECOND
+from pgstead.agent.common.units import format_size
+from pgstead.agent.health.finding import BACKUPS, Finding
+from pgstead.agent.health.limits import (
     A_DAY,
     LATE_WAL,
     MANY_WAITING,
     SILENT_SCHEDULE,
     STALLED_BACKUP,
 )
-from pgstead.agent.backups.repository_names import SECOND
-from pgstead.agent.common.units import format_size
 
 
 def backup_finding(target: str, repository: str, text: str, what: str = "") -> Finding:

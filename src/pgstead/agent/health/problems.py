@@ -9,8 +9,9 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.agent.alerts.finding import DISK, MEMORY, NOTICE, PROBLEM, WARNING, Finding
-from pgstead.agent.alerts.limits import (
+from pgstead.agent.common.units import format_size, rough_span
+from pgstead.agent.health.finding import DISK, MEMORY, NOTICE, PROBLEM, WARNING, Finding
+from pgstead.agent.health.limits import (
     ETCD_SHARE,
     FILLING,
     FULL_LATER,
@@ -24,7 +25,6 @@ from pgstead.agent.alerts.limits import (
     UNREAD,
     WAL_FILE,
 )
-from pgstead.agent.common.units import format_size, rough_span
 
 ANY_FILE = "FILE"
 """Stands for the stack file in hints: the machines do not know where it is."""

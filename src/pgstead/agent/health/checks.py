@@ -11,8 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from pgstead.agent.alerts.finding import NOTICE, PASSWORD, PROBLEM, UNCHECKED, WARNING, Finding
-from pgstead.agent.alerts.limits import (
+from pgstead.agent.common.sql import quote_ident, quote_literal
+from pgstead.agent.common.units import counted, format_size, rough_span, some
+from pgstead.agent.health.finding import NOTICE, PASSWORD, PROBLEM, UNCHECKED, WARNING, Finding
+from pgstead.agent.health.limits import (
     A_DAY,
     BLOCKED_SECONDS,
     FORGOTTEN_SECONDS,
@@ -30,9 +32,7 @@ from pgstead.agent.alerts.limits import (
     READER_RETRY,
     STANDBY_LAG,
 )
-from pgstead.agent.alerts.problems import copied_table, how_to_drop, is_subscribers, slot_findings
-from pgstead.agent.common.sql import quote_ident, quote_literal
-from pgstead.agent.common.units import counted, format_size, rough_span, some
+from pgstead.agent.health.problems import copied_table, how_to_drop, is_subscribers, slot_findings
 from pgstead.agent.postgres.lock_table import lock_capacity, locks_to_set
 from pgstead.agent.postgres.standby_settings import ALIAS
 
