@@ -17,6 +17,7 @@ from types import ModuleType
 
 MODULES = {
     "agent.alerts.backups": "agent.health.backups",
+    "agent.alerts.problems": "agent.health.problems",
     "alerts.sending": "alerts.sender",
     "certificates.reading": "certificates.inspection",
     "cli.backup": "cli.backups",
