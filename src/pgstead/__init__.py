@@ -46,6 +46,7 @@ __all__ = [
     "StateError",
     "Status",
     "SwitchedOver",
+    "Timeline",
     "Up",
     "Upgraded",
     "__version__",

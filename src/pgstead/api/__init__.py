@@ -7,6 +7,7 @@ from pgstead.clusters.backups.catalog import Backups
 from pgstead.drills.result import Drilled
 from pgstead.operations.backups.restore import Restored
 from pgstead.operations.failover import FailedOver
+from pgstead.operations.history import Timeline
 from pgstead.operations.imports.run import Imported
 from pgstead.operations.results import Destroyed, MemberStatus, SwitchedOver, Up
 from pgstead.operations.sites.promote import Promoted
@@ -27,6 +28,7 @@ __all__ = [
     "Stack",
     "Status",
     "SwitchedOver",
+    "Timeline",
     "Up",
     "Upgraded",
     "open",

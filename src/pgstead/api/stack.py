@@ -69,6 +69,7 @@ from pgstead.operations.backups.restore_plan import Wanted
 from pgstead.operations.backups.restore_request import RestoreRequest
 from pgstead.operations.connect import certificate, strings
 from pgstead.operations.failover import FailedOver
+from pgstead.operations.history import Timeline
 from pgstead.operations.imports import checks as import_checks
 from pgstead.operations.imports import steps as import_steps
 from pgstead.operations.imports.ends import given_url
@@ -310,6 +311,14 @@ class Stack:
     def history(self, *, limit: PositiveInt = 20) -> tuple[ApplyEntry, ...]:
         """Who changed the stack, when, and how it ended; the newest first."""
         return tuple(history.history(self.file, limit))
+
+    @public
+    def timeline(
+        self, *, since: Moment | None = None, until: Moment | None = None
+    ) -> Timeline:
+        """What has happened, the newest first, and which machines could not be asked."""
+        with open_session(self.file) as session:
+            return history.read_timeline(session, timestamp_of(since), timestamp_of(until))
 
     @public
     def send_test_alert(self) -> tuple[str, ...]:

@@ -148,9 +148,11 @@ def status_from(presence: str) -> AgentStatus:
 
 
 def events_from(text: str, machine: str) -> Iterator[AgentEvent]:
-    """The events in an agent's list, as far as they can be read."""
+    """The events in an agent's list, as far as they can be read; not those only for `history`."""
     with suppress(ValueError, TypeError):
         for one in json.loads(text):
+            if isinstance(one, dict) and "topic" in one:
+                continue
             with suppress(ValueError, KeyError, TypeError, OverflowError, OSError):
                 at = datetime.fromtimestamp(one["at"], UTC).isoformat(timespec="milliseconds")
                 kind, words, task = (_line(one[key]) for key in ("kind", "text", "task"))

@@ -10,10 +10,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from pgstead import spec
+from pgstead.agent.timeline.entries import Entry
 from pgstead.clients.patroni import HistoryEntry
 from pgstead.clusters.backups import catalog
 from pgstead.clusters.groups import api
-from pgstead.console.facts import Archive, Event, Facts, Planned
+from pgstead.console.facts import Archive, Facts, Planned
 from pgstead.console.inside import Inspector
 from pgstead.console.jobs import Job, Jobs
 from pgstead.console.probe import Probe
@@ -24,6 +25,7 @@ from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, as_pgst
 from pgstead.membership import PatroniMember
 from pgstead.operations import agents, drill_reports, plan
 from pgstead.operations.connect.endpoints import reachable
+from pgstead.operations.history import read_timeline
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import sentinel_events
@@ -40,10 +42,6 @@ PLAN_FILE = "console-plan.json"
 """In the stack's own folder: the plan that was confirmed in a browser, for `up`."""
 
 SHOWN_EVENTS = 30
-ENDS: Mapping[Situation | None, str] = {
-    Situation.PAUSED: "Patroni is no longer paused",
-    Situation.NO_QUORUM: "etcd has a quorum again",
-}
 
 
 class Board:
@@ -198,21 +196,19 @@ class Board:
             for target, one in found.items()
         )
 
-    def _look_back(self) -> tuple[Event, ...] | None:
+    def _look_back(self) -> tuple[Entry, ...] | None:
         try:
             with self._session() as session:
-                found = [
-                    *_commands(session, self._record.commands),
-                    *_sentinels(session, self._opened),
-                    *_agents(session),
-                    *_leaders(session),
-                ]
+                timeline = read_timeline(session)
         except Exception:  # noqa: BLE001 - as above
             return None
-        # Patroni forgets its leaders with an upgrade or a restore, and etcd may be down.
-        known = self._events.known or ()
-        found += [one for one in known if one.kind in ("leader", "agent") and one not in found]
-        return tuple(sorted(found, key=lambda one: one.at, reverse=True)[:SHOWN_EVENTS])
+        entries = timeline.entries
+        if timeline.unasked:  # what only those machines have is not forgotten
+            times = {entry.at for entry in entries}
+            entries += tuple(entry for entry in self._events.known or () if entry.at not in times)
+        changes = (entry for entry in entries if entry.former and entry.at > self._opened)
+        self._record.learn(changes)
+        return tuple(sorted(entries, key=lambda entry: entry.at, reverse=True)[:SHOWN_EVENTS])
 
     # -- changes
 
@@ -250,63 +246,3 @@ class Board:
     def report(self, name: str) -> str | None:
         """A drill's report, as HTML; None if there is no such drill."""
         return drill_reports.page(self._folder, name) if self._folder else None
-
-
-def _commands(session: Session, seen: Mapping[Holder, datetime | None]) -> Iterator[Event]:
-    """The state's history, and the `seen` commands that it lacks, such as a switchover."""
-    history = session.state.history(SHOWN_EVENTS)
-    for who, ended in seen.items():
-        until = ended or datetime.now(UTC)
-        if not any(who.since <= one.started <= until for one in history):
-            how = f"ended after {(until - who.since).total_seconds():.0f} s" if ended else "running"
-            words = f"`{who.command}` by {who.user}@{who.host}, {how}"
-            yield Event(ended or who.since, "command", words)
-    for one in history:
-        told = f": {one.summary}" if one.summary else ""
-        yield Event(
-            one.ended or one.started, "command", f"`{one.command}` by {one.by}, {one.outcome}{told}"
-        )
-
-
-def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
-    """What sentinels did and saw; of commands, only those from before the console was `opened`."""
-    if session.state.recorded():
-        ending = holder = ""
-        for event in sentinel_events.events(session, SHOWN_EVENTS):
-            at = datetime.fromisoformat(event.at)
-            if event.situation is Situation.HELD and event.detail != holder and at < opened:
-                holder = event.detail
-                yield Event(at, "sentinel", f"{holder} was running")
-            # Patroni tells of leaders.
-            if event.situation not in (Situation.LEADS, Situation.HELD):
-                yield Event(at, "sentinel", event.text)
-                ending = ENDS.get(event.situation, ending)
-            elif ending:
-                yield Event(at, "sentinel", ending)
-                ending = ""
-
-
-def _agents(session: Session) -> Iterator[Event]:
-    for one in agents.look(session).events:
-        yield Event(datetime.fromisoformat(one.at), "agent", f"agent of {one.machine}: {one.text}")
-
-
-def _leaders(session: Session) -> Iterator[Event]:
-    """Each change of leaders that Patroni remembers."""
-    real = session.platform.has_servers and session.state.recorded()
-    machines = session.machines if real else ()
-    members = [m.membership for m in machines if isinstance(m.membership, PatroniMember)]
-    for one in _history(members):
-        if one.at and one.leader:
-            at = datetime.fromisoformat(one.at).astimezone(UTC)
-            yield Event(
-                at, "leader", f"{one.leader} became the leader (timeline {one.timeline + 1})"
-            )
-
-
-def _history(members: Iterable[PatroniMember]) -> tuple[HistoryEntry, ...]:
-    """The cluster's, from the first member that answers."""
-    for member in members:
-        with suppress(ClientError):
-            return api(member).history()
-    return ()

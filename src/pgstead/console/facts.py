@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
+from pgstead.agent.timeline.entries import Entry
 from pgstead.clusters.backups.catalog import Backups
 from pgstead.console.jobs import Job
 from pgstead.console.record import Outage, Point
@@ -45,15 +46,6 @@ class Archive:
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
-    """What happened: a `command`, another `leader`, or a `sentinel`'s or `agent`'s event."""
-
-    at: datetime
-    kind: str
-    text: str
-
-
-@dataclass(frozen=True, slots=True)
 class Facts:
     """All that is known of one stack. What is None was not looked at yet.
 
@@ -74,7 +66,7 @@ class Facts:
     succeeded: datetime | None = None
     plan: Planned | None = None
     archive: Archive | None = None
-    events: Sequence[Event] = ()
+    events: Sequence[Entry] = ()
     drills: Sequence[Kept] = ()
     job: Job | None = None
     log: str = ""

@@ -1,16 +1,17 @@
-"""A stack's history since the console was opened: replication lag, commands, write outages."""
+"""A stack's history since the console was opened: replication lag and write outages."""
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import reduce
 from itertools import groupby
 
-from pgstead.engine.state.lock import Holder
+from pgstead.agent.timeline.entries import Entry
 from pgstead.errors import StateError
 from pgstead.operations.results import STANDBY_LEADER, Status
 from pgstead.operations.status.poller import Look
@@ -55,7 +56,7 @@ class Outage:
 
     It was `measured` by writing, or else concluded from who led when. `during` is the command that
     was changing the stack, `why` what the last attempt to write was told, and `leaders` who led
-    before and after, if that changed.
+    before and after, if that changed. A change of leader whose length nobody saw `is_unseen`.
     """
 
     began: datetime
@@ -64,14 +65,16 @@ class Outage:
     during: str = ""
     why: str = ""
     leaders: tuple[str, str] | None = None
+    is_unseen: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class _Succession:
-    """A machine was seen to lead in place of another."""
+    """A machine was seen to lead in place of another; `after` is the look before."""
 
     at: datetime
     leaders: tuple[str, str]
+    after: datetime
 
 
 def leader(status: Status) -> str:
@@ -97,7 +100,7 @@ class Record:
         self._points: list[Point] = []
         self._outages: deque[Outage] = deque(maxlen=100)
         self._successions: deque[_Succession] = deque(maxlen=100)
-        self._commands: dict[Holder, datetime | None] = {}
+        self._changes: Sequence[Entry] = ()
         self._last: Look | None = None
         self._leader = ""
         self._measures = False
@@ -112,13 +115,10 @@ class Record:
         with self._guard:
             lags = {one.machine: one.lag for one in look.status.members if one.lag is not None}
             self._add(Point(int(look.at.timestamp()), lags))
-            if self._last and self._last.changing:
-                self._commands[self._last.changing] = look.at
-            if look.changing:
-                self._commands[look.changing] = None
             now = leader(look.status)
             if now and self._leader and now != self._leader:
-                self._successions.append(_Succession(look.at, (self._leader, now)))
+                before = self._last.at if self._last else look.at
+                self._successions.append(_Succession(look.at, (self._leader, now), before))
             self._leader = now or self._leader
             # A site that follows takes no writes on purpose: an outage ends there, and none begins.
             works, follows = takes_writes(look.status), look.status.follows
@@ -129,6 +129,11 @@ class Record:
             if not self._measures:
                 self._conclude(look, works=works)
             self._last = look
+
+    def learn(self, changes: Iterable[Entry]) -> None:
+        """Take in the timeline's changes of leader: the agents also see what no look does."""
+        with self._guard:
+            self._changes = tuple(changes)
 
     def _begin_anew(self) -> None:
         """The stack is not up: a cluster that is made now does not continue the former one."""
@@ -197,27 +202,41 @@ class Record:
             return tuple(self._points)
 
     @property
-    def commands(self) -> Mapping[Holder, datetime | None]:
-        """Those that were seen to change the stack, and when each ended, if it has."""
-        with self._guard:
-            return dict(self._commands)
-
-    @property
     def outages(self) -> Sequence[Outage]:
-        """The newest first."""
+        """The newest first. Every change of leader has one."""
         with self._guard:
-            found = reversed(self._outages)
-            return tuple(replace(one, leaders=self._leaders(one)) for one in found)
-
-    def _leaders(self, outage: Outage) -> tuple[str, str] | None:
-        """Who led before and after it."""
-        for one in self._successions:
-            if 0 <= (one.at - outage.began).total_seconds() <= (outage.seconds or 0) + SOON:
-                return one.leaders
-        return None
+            outages = list(self._outages)
+            unmatched = list(self._successions)
+            for change in self._changes:
+                leaders = (change.former, change.leader)
+                seen = [each for each in unmatched if _is_same(each, leaders, change.at)]
+                unmatched = [each for each in unmatched if each not in seen[:1]]
+                began = change.at - timedelta(seconds=change.outage or 0)
+                outage = Outage(began, change.outage or 0.0, during=change.command, leaders=leaders)
+                _include(outages, replace(outage, is_unseen=change.outage is None), change.at)
+            for each in unmatched:
+                outage = Outage(each.at, 0.0, leaders=each.leaders, is_unseen=True)
+                _include(outages, outage, each.at)
+            return tuple(sorted(outages, key=lambda outage: outage.began, reverse=True))
 
     @property
     def succeeded(self) -> datetime | None:
         """When another machine was last seen to take over."""
         with self._guard:
             return self._successions[-1].at if self._successions else None
+
+
+def _is_same(seen: _Succession, leaders: tuple[str, str], at: datetime) -> bool:
+    margin = timedelta(seconds=SOON)
+    return seen.leaders == leaders and seen.after - margin <= at <= seen.at + margin
+
+
+def _include(outages: list[Outage], change: Outage, at: datetime) -> None:
+    """Name the leaders in the outage that was seen at that time, or else add the change."""
+    for index, outage in reversed(list(enumerate(outages))):
+        since = (at - outage.began).total_seconds()
+        is_then = -LONG <= since <= (math.inf if outage.seconds is None else outage.seconds + SOON)
+        if is_then and not outage.leaders:
+            outages[index] = replace(outage, leaders=change.leaders)
+            return
+    outages.append(change)

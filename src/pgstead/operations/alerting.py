@@ -14,12 +14,14 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
+from typing import Any
 
-from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.alerts.news import LEADERLESS, told_events
 from pgstead.agent.alerts.notifier import Teller, Turn
 from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
 from pgstead.agent.common.process import log_line
@@ -45,6 +47,8 @@ from pgstead.agent.health.problems import (
 )
 from pgstead.agent.health.sites import replaced_on
 from pgstead.agent.patroni import lost_slots
+from pgstead.agent.timeline.archive import ARCHIVE
+from pgstead.agent.timeline.problems import archive_problem
 from pgstead.alerts import limits, service
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import senders
@@ -61,7 +65,7 @@ from pgstead.machine import Machine
 from pgstead.membership import PatroniMember, StandaloneServer
 from pgstead.modules import upgrades
 from pgstead.modules.agent.alerts import watched_by
-from pgstead.modules.agent.software import has_checks
+from pgstead.modules.agent.software import NOTES, has_checks
 from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
@@ -109,6 +113,7 @@ that was down."""
 def watch(view: Looking, teller: Teller, agents: Agents | None = None) -> None:
     """Look and tell for ever, except what the `agents` tell. Nothing that goes wrong ends it."""
     log(f"watching {teller.stack}")
+    teller.record = partial(archive_problem, str(Path(teller.file).with_name(ARCHIVE)))
     conditions = Conditions(view, teller.lasting)
     while True:
         try:
@@ -135,10 +140,21 @@ def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agent
     events = {}
     with suppress(OSError, ValueError):
         events = json.loads(Path(teller.file).with_name(COMMAND_EVENTS).read_bytes())
-    teller.tell(problems, events)
+    teller.tell(problems, {**events, **_new_leaders(view, groups)})
     with suppress(FileNotFoundError):
         request = Path(teller.file).with_name(ALERT_TEST).read_text(encoding="utf-8")
         teller.test(request, service.NAME, leads=leads)
+
+
+def _new_leaders(view: StackView, groups: Groups) -> dict[str, list[Mapping[str, Any]]]:
+    """What the agents on one computer have to tell; they send no alerts themselves."""
+    members = (name for scope in groups.patroni.values() for name in scope.members)
+    events = {}
+    for name in members if view.platform.kind == "local" else ():
+        with suppress(PgsteadError, ValueError):
+            stored = view.platform.reach(name).read(f"{NOTES}/events")
+            events[name] = told_events(json.loads(stored or "[]"))
+    return events
 
 
 @dataclass(slots=True)

@@ -14,6 +14,7 @@ from typing import Protocol
 from urllib.parse import quote
 
 from pgstead import spec
+from pgstead.agent.common.units import some
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni.settings import parameters
 from pgstead.connection import Connection, Endpoint, Target
@@ -37,6 +38,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.operations import drill_reports
+from pgstead.operations.command_records import record_command
 from pgstead.operations.connect.endpoints import connections
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import DRILL, Session, open_session
@@ -185,6 +187,7 @@ def drill(
             order = _random_rounds(wanted.seed, wanted.minutes, left_out)
         if not accept(session.stack.name, [f.name for f in able], left_out):
             return None
+        record_command(session, DRILL, some(fault.name for fault in able))
         held = _Rounds(setup, order, watching)
         started = datetime.now(UTC)
         held.hold(tell)

@@ -9,6 +9,7 @@ from pathlib import Path
 from pgstead.clusters.etcd.defrag import free_space, observe
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.errors import SpecError
+from pgstead.operations.command_records import record_command
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 
@@ -44,6 +45,7 @@ def defrag(
         clusters = session.groups.etcd.values()
         if not clusters:
             raise SpecError(f"the stack {session.stack.name} has no etcd")
+        record_command(session, "etcd defrag")
         return stoppable(
             lambda: tuple(_one(session, cluster, say) for cluster in clusters),
             message="interrupted: some members may not be defragmented yet, or still have an alarm",

@@ -32,6 +32,7 @@ from pgstead.errors import ClientError, NotReady, Refused, SpecError
 from pgstead.membership import PatroniMember
 from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.backups.archive_replay import finish_restore, replay_archive
+from pgstead.operations.command_records import record_command
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.switchover import patroni_members
 from pgstead.waiting import wait
@@ -124,6 +125,7 @@ def failover(
         if not accept(plan):
             return None
         session.must_run_beside("failover")
+        record_command(session, "failover", "with --accept-loss" if plan.at_risk else "")
         session.holds.hold_agents("failover")
         began = time.monotonic()
         candidate = next(member for member in members if member.name == plan.candidate)

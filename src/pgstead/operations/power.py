@@ -13,6 +13,7 @@ from pgstead.clusters.patroni import slots
 from pgstead.clusters.work import stop_cleanly
 from pgstead.engine.resource import WHOLE_CLUSTER
 from pgstead.errors import ClientError, NotReady
+from pgstead.operations.command_records import record_command
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
@@ -37,6 +38,7 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
+        record_command(session, "stop", machine or "", chooses_leader=machine is None)
         groups = session.groups_with_reach
         is_one = machine is not None and session.platform.has_servers
         holds = holds_of_stop(groups, names[0]) if is_one else WHOLE_CLUSTER
@@ -75,6 +77,7 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
         resting = session.resting
         names = tuple(name for name in _named(session, machine) if name not in resting)
         missing = missing_disks(session, names)
+        record_command(session, "start", machine or "")
         session.closing.enter_context(session.holds.until_led("start"))
         session.closing.enter_context(session.holds.during("start", names))
         if missing:

@@ -8,6 +8,7 @@ from pathlib import Path
 from pgstead.clusters.postgres import collations
 from pgstead.clusters.postgres.provider import targets
 from pgstead.errors import NotReady
+from pgstead.operations.command_records import record_command
 from pgstead.operations.session import open_session
 from pgstead.operations.sites.refusals import refuse_following
 
@@ -32,8 +33,10 @@ def reindex(
         count = sum(len(each.indexes) for each in found)
         if any(each.collations for each in found) and not accept(count):
             return None
+        record = record_command(session, "reindex", aside=True)
         with session.unlocked():
             failed = [why for each in found for why in collations.rebuild(each, previous, say)]
+        record["outcome"] = "failed" if failed else "done"
     if failed:
         raise NotReady(
             f"{len(failed)} of {count} indexes could not be rebuilt:\n  " + "\n  ".join(failed),

@@ -16,6 +16,7 @@ from pgstead.clusters.patroni.rolling_restart import NEEDS_REINDEX
 from pgstead.clusters.patroni.view import awaits_promotion
 from pgstead.errors import NotReady, SpecError
 from pgstead.membership import PatroniMember
+from pgstead.operations.command_records import record_command
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.results import SwitchedOver
 from pgstead.operations.session import Session, open_session
@@ -54,6 +55,7 @@ def switchover(
         warning = f" (it {NEEDS_REINDEX})" if differing.issuperset(candidates) else ""
         if not accept(leader.name, words + warning):
             return None
+        record = record_command(session, "switchover")
         session.holds.hold_agents("switchover")
         named = "" if to is None and _may_choose(view) else candidates[0]
         done = stoppable(
@@ -62,6 +64,7 @@ def switchover(
             hint=f"`pgstead status {file}` shows who leads",
             tell=tell,
         )
+        record.update(leader=done.after, outage=done.seconds)
         return replace(done, needs_reindex=done.after in differing)
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from pgstead.agent.common.units import counted
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
 from pgstead.clusters.groups import api
 from pgstead.clusters.patroni.leaving_members import count_leaving
@@ -183,6 +184,7 @@ def _carried_out(
     session: Session, made: Plan, asking: Asking, began: float, recreate: Collection[str] = ()
 ) -> Up:
     """Apply the plan, and wait for the first write if there is a new PostgreSQL."""
+    new_secrets = session.materials.made() if session.state.recorded() else ()
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
@@ -207,7 +209,7 @@ def _carried_out(
     with first.trying() if first else nullcontext():
         try:
             rounds = partial(_rounds, session, made, asking, first=first, recreate=recreate)
-            changed = run_recorded(session, "up", rounds)
+            changed = run_recorded(session, "up", rounds, what=_rotation(session, new_secrets))
         except ClientError as error:  # such as a failover in the middle of a step
             error.hint = error.hint or AGAIN
             raise
@@ -228,6 +230,16 @@ def _carried_out(
     aside = tuple(place for place in after or () if place not in (before or ()))
     done = _result(session, made, changed)
     return replace(done, first_write_seconds=written, ready_seconds=ready, put_aside=aside)
+
+
+def _rotation(session: Session, new_secrets: Collection[str]) -> str:
+    """Which secrets this run replaces, in words for the timeline; empty if none."""
+    known = session.materials.server_passwords
+    replaced = [name for name in passwords(session.machines) if len(known(name)) > 1]
+    secrets = [counted(len(replaced), "password")] if replaced else []
+    if any(name.startswith("authority/") for name in new_secrets):
+        secrets.append("the certificate authority")
+    return f"rotation of {' and '.join(secrets)}" if secrets else ""
 
 
 def _kept(session: Session, asking: Asking) -> tuple[Path, ...] | None:

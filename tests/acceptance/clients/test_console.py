@@ -100,7 +100,7 @@ def test_a_switchover_shows_to_every_browser(
         each.shows(".outages", f"{before} → {after}")
     page.shows("#log pre", f"{after} is the new leader")
     page.shows(".events", "switchover by")
-    page.shows(".events", "ended after")
+    page.shows(".events", "done after")
     assert other.ask("document.documentElement.scrollWidth <= innerWidth"), "it fits a phone"
     assert not page.errors
     assert not other.errors

@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from pgstead.agent.timeline.entries import Entry
 from pgstead.console.curves import HEIGHT, WIDTH, lag, latency
 from pgstead.console.record import POINTS, Outage, Point, Record
 from pgstead.engine.state.lock import Holder
@@ -62,9 +63,22 @@ def test_a_cluster_that_is_destroyed_and_made_again_has_no_outage() -> None:
     assert not record.succeeded
 
 
-def test_nothing_is_concluded_from_looks_far_apart() -> None:
-    assert not seen(look(0, "a"), look(1, ""), look(60, "b")).outages
+def test_no_length_is_concluded_from_looks_far_apart() -> None:
+    assert not seen(look(0, "a"), look(1, ""), look(60, "a")).outages
     assert not seen(look(0, "")).outages
+
+
+def test_a_change_of_leader_is_listed_once_even_if_no_look_saw_its_outage() -> None:
+    record = seen(look(0, "a"), look(60, "b"))
+    assert record.outages == (Outage(at(60), 0.0, leaders=("a", "b"), is_unseen=True),)
+    record.learn([Entry(at(20), "leader", "", leader="b", former="a", outage=4.0)])
+    assert record.outages == (Outage(at(16), 4.0, leaders=("a", "b")),)
+
+
+def test_the_timeline_does_not_repeat_an_outage_that_was_seen() -> None:
+    record = seen(look(0, "a"), look(1, ""), look(2, ""), look(3, "b"))
+    record.learn([Entry(at(2.2), "leader", "", leader="b", former="a", outage=1.5)])
+    assert record.outages == (Outage(at(0.5), 2.0, leaders=("a", "b")),)
 
 
 def test_writes_tell_it_exactly() -> None:
@@ -88,14 +102,6 @@ def test_a_write_that_takes_long_is_an_outage_too() -> None:
     assert not record.outages
     record.wrote(at(1), at(2.5))
     assert record.outages[0].seconds == pytest.approx(1.5)
-
-
-def test_a_command_is_kept_with_its_end() -> None:
-    record = seen(look(0, "a", command="stop"), look(1, "a", command="stop"))
-    assert [*record.commands.values()] == [None]
-    record.notice(look(2, "a"))
-    record.notice(look(3, "a"))
-    assert {who.command: end for who, end in record.commands.items()} == {"stop": at(2)}
 
 
 def test_a_second_keeps_its_highest_figures() -> None:

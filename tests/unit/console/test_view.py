@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
+from pgstead.agent.timeline.entries import Entry
 from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.agent.health.finding import STACK_STOPPED, Finding
 from pgstead.clusters.backups.catalog import Backups, Verified
@@ -17,7 +18,7 @@ from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.postgres.site_links import SiteLink
 from pgstead.clusters.virtual_ip import VirtualIp
 from pgstead.console import view
-from pgstead.console.facts import Archive, Event, Facts, Planned
+from pgstead.console.facts import Archive, Facts, Planned
 from pgstead.console.jobs import Job
 from pgstead.console.record import Outage, Point, takes_writes
 from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
@@ -297,7 +298,7 @@ def test_texts_from_elsewhere_stay_text() -> None:
         outages=[Outage(NOW, 1.0, during=HOSTILE, leaders=(HOSTILE, HOSTILE))],
         plan=Planned(plan, SavedPlan(Path("x"), HOSTILE, ())),
         archive=Archive((Backups(HOSTILE, (), 0, failed=HOSTILE),)),
-        events=[Event(NOW, "sentinel", HOSTILE)],
+        events=[Entry(NOW, "sentinel", HOSTILE)],
         drills=[Kept("x", NOW, (HOSTILE,), 1, False, 1.0)],
         job=Job("1-up", HOSTILE, NOW, 0, seconds=1.0),
         log=HOSTILE,
@@ -321,7 +322,7 @@ def test_no_secret_is_on_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
         problems=(said,),
         plan=Planned(error=error),
         archive=Archive(error=error),
-        events=[Event(NOW, "sentinel", said)],
+        events=[Entry(NOW, "sentinel", said)],
         outages=[Outage(NOW, None, True, why=said)],
     )
     html = view.page(seen) + view.page(replace(seen, look=Look(1, NOW, error=error)))

@@ -11,8 +11,10 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
+from typing import Any
 from urllib.parse import quote
 
+from pgstead.agent.daemon.keys import TIMELINE_TASK
 from pgstead.agent.health.finding import about
 from pgstead.agent.health.limits import A_DAY
 from pgstead.agent.health.problems import IS_PAUSED, NO_STANDBY
@@ -31,6 +33,9 @@ LONGEST_DELAY = 600.0
 """Seconds after which a problem is told even if a command may be its cause."""
 
 TEST_WORDS = "this is a test of pgstead's alerts"
+
+_TOLD_TASKS = ("failover", "repair", TIMELINE_TASK)
+"""What these have done is told."""
 
 _LONGEST_KEY = 200
 """Characters. PagerDuty takes 255 as the key of an incident."""
@@ -168,12 +173,23 @@ def due_alerts(stack: str, memory: Remembered, now: float, cluster: str = "") ->
     )
 
 
+def has_ended(subject: str, known: Known, now: float) -> bool:
+    """Whether it has been gone for long enough."""
+    return bool(known.gone) and now - known.gone >= _alert_delay(subject)
+
+
 def _news(subject: str, known: Known, now: float) -> AlertKind | None:
     if known.gone:
-        return AlertKind.OVER if now - known.gone >= _alert_delay(subject) else None
+        return AlertKind.OVER if has_ended(subject, known, now) else None
     if not known.told:
         return AlertKind.PROBLEM if known.due else None
     return AlertKind.REMINDER if now - known.told >= A_DAY else None
+
+
+def told_events(events: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Those of an agent's or a command's events that are sent as alerts."""
+    done = (event for event in events if event["kind"] == "done" and not event.get("quiet"))
+    return [event for event in done if event["task"] in _TOLD_TASKS]
 
 
 def event_alert(stack: str, events: Iterable[tuple[float, str, str]], cluster: str = "") -> Alert:

@@ -23,10 +23,12 @@ from pgstead.agent.alerts.delivery import (
 from pgstead.agent.alerts.news import (
     Alert,
     AlertKind,
+    Incident,
     Known,
     after_telling,
     due_alerts,
     event_alert,
+    has_ended,
     incident_of,
     problem_key,
     remembered,
@@ -152,6 +154,9 @@ class Teller:
     _pause: float = FIRST_RETRY
     log: Callable[[str], None] = log_line
     cluster: str = ""
+    record: Callable[[Incident], None] = lambda _: None
+    """Gets each problem for the timeline when it is due, and when it is over."""
+    _recorded: set[tuple[str, float, bool]] = field(default_factory=set, init=False)
     _began: float = field(default=0.0, init=False)
     _resent: float = field(default=float("-inf"), init=False)
     _saved: Notes | None = field(default=None, init=False)
@@ -198,8 +203,11 @@ class Teller:
         """
         now = self.clock()
         known = remembered(self.notes.known, problems, now, excused)
-        self.notes = replace(self.notes, known=known if self.recipient.listens else {})
+        self._record_problems(known, now)
+        self.notes = replace(self.notes, known=known)
         if not self.recipient.listens:
+            lasting = {key: each for key, each in known.items() if not has_ended(key, each, now)}
+            self.notes = replace(self.notes, known=lasting)
             self.notes, events = replace(self.notes, failure="", failing=0.0), None
         fresh = [
             (one["at"], machine, one["text"])
@@ -208,7 +216,8 @@ class Teller:
             if one["at"] > max(self.notes.events.get(machine, 0.0), now - A_DAY)
         ]
         due = [event_alert(self.stack, fresh, self.cluster)] if fresh else []
-        due += due_alerts(self.stack, self.notes.known, now, self.cluster)
+        if self.recipient.listens:
+            due += due_alerts(self.stack, self.notes.known, now, self.cluster)
         turn = self.turn() if due else None
         for message in () if turn is None or (turn and self._waits(now)) else due:
             if turn and not self._send(message, now):
@@ -228,6 +237,19 @@ class Teller:
                 self.notes, resolved={}, missed="", failure=failure, failing=failing
             )
         self.save()
+
+    def _record_problems(self, memory: Mapping[str, Known], now: float) -> None:
+        """Whether or not a receiver accepts the alert."""
+        states = {
+            (subject, known.since, has_ended(subject, known, now))
+            for subject, known in memory.items()
+            if known.due
+        }
+        if states <= self._recorded or self.turn():
+            for subject, _, is_over in sorted(states - self._recorded):
+                key = problem_key(self.stack, self.cluster, subject)
+                self.record(incident_of(key, memory[subject], is_over=is_over))
+            self._recorded = states
 
     def _waits(self, now: float) -> bool:
         return now < self._next <= now + 2 * LONGEST_RETRY

@@ -31,6 +31,7 @@ from pgstead.agent.alerts.news import (
     LONGEST_DELAY,
     NO_QUORUM,
     SUCCESSION,
+    told_events,
 )
 from pgstead.agent.alerts.notifier import Notes, Teller
 from pgstead.agent.alerts.probes import (
@@ -75,15 +76,13 @@ from pgstead.agent.health.problems import (
     rollback_problem,
     uncopied_slots,
 )
+from pgstead.agent.timeline.problems import record_problem
 
 _ALERTS_PAUSE = 5.0
 """Seconds between two looks at etcd."""
 
 _PROBE_PAUSE, _CALM_PROBE_PAUSE = 9.0, 19.0
 """Seconds at least between two looks at all servers; more while all is well, as TLS is costly."""
-
-_TOLD_TASKS = ("failover", "repair")
-"""What these have done is told."""
 
 
 @task("alerts")
@@ -111,6 +110,7 @@ class _AgentAlerts:
         self.teller = Teller(
             stack, recipient, file, clock=time.time, log=agent.log, cluster=cluster
         )
+        self.teller.record = lambda incident: record_problem(agent, incident)
         filling = Filling()
         certificates: dict[str, Validity] = {}
         self.own = Seldom(lambda: machine_findings(agent, settings, filling), agent.log)
@@ -143,7 +143,7 @@ class _AgentAlerts:
             if one.due or one.since > min(self.began, now) - LONGEST_DELAY / 2
         }
         self.teller.notes = replace(notes, known=known, met=met)
-        done = {machine: _to_be_told(each) for machine, each in events.items()}
+        done = {machine: told_events(each) for machine, each in events.items()}
         self.teller.tell(problems, done, self._excused, sees_all=sees_all)
 
     def _excused(self, subject: str) -> float:
@@ -157,10 +157,6 @@ class _AgentAlerts:
             last = {machine: each[-1]["at"] for machine, each in events.items() if each}
             notes = replace(notes, events=last)
         self.teller.notes = replace(notes, sender=self.me)
-
-
-def _to_be_told(events: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    return [one for one in events if one["kind"] == "done" and one["task"] in _TOLD_TASKS]
 
 
 class ServerAlerts(_AgentAlerts):

@@ -17,6 +17,9 @@ Earlier releases write no `held`, and do not read `HELD_KEYS`.
 EVENT_KEYS = f"{AGENT_KEYS}events/"
 """For each member, a list of its last events. It outlives the member's host."""
 
+COMMANDS_KEY = f"{AGENT_KEYS}commands"
+"""The last commands of all operators, as a list of the timeline's records."""
+
 HOLD_KEY = f"{AGENT_KEYS}hold"
 """On the lease of a command that stops or moves the leader or etcd, with its name.
 
@@ -75,6 +78,11 @@ MAINTENANCE_KEY = f"{AGENT_KEYS}alerts/maintenance"
 """`{"at": seconds since 1970, "machines": [...]}` while a host is in maintenance."""
 
 ALERTS_TASK = "alerts"
+
+TIMELINE_TASK = "timeline"
+
+COMMANDS_NOTE = "commands"
+"""A file in the folder of a standalone server's agent, in place of `COMMANDS_KEY`."""
 
 FENCED_NOTE = "fenced"
 """A file in the agent's folder, as old as its last refusal of a leader. For `restore_command`."""

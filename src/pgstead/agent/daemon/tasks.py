@@ -77,10 +77,14 @@ class Agent:
         with self._lock:
             return copy.deepcopy(self._reports)
 
-    def event(self, kind: str, text: str) -> None:
-        """Record what was `seen` or `done`. It waits for neither the disk nor etcd."""
+    def event(self, kind: str, text: str, **facts: object) -> None:
+        """Record what was `seen` or `done`. It waits for neither the disk nor etcd.
+
+        `facts` are for the timeline (`timeline/records.py`).
+        """
+        event = {"at": time.time(), "kind": kind, "task": self.task, "text": text, **facts}
         with self._lock:
-            self._events.append({"at": time.time(), "kind": kind, "task": self.task, "text": text})
+            self._events.append(event)
         self.changed.set()
         self.log(text)
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from pgstead.agent.common.wal import WalEnd, parse_lsn, timeline_of
 from pgstead.agent.daemon.etcd import Etcd
-from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, WAL_REPORT_KEYS
+from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, TIMELINE_TASK, WAL_REPORT_KEYS
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.failover.leader_key import give_leader_key
@@ -112,6 +112,7 @@ class _Succession:
                 "done",
                 f"gave the leader key to {member}: {why}, and the members that answer have every"
                 " acknowledged commit",
+                quiet=TIMELINE_TASK in self._agent.reports,
             )
 
     def _relay(self, view: EtcdView) -> None:

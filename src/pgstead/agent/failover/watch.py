@@ -13,7 +13,13 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pgstead.agent.common.files import read_text
-from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS, VOTE_KEYS
+from pgstead.agent.daemon.keys import (
+    FAILOVER_KEYS,
+    FENCED_NOTE,
+    PRESENCE_KEYS,
+    TIMELINE_TASK,
+    VOTE_KEYS,
+)
 from pgstead.agent.daemon.member import address_in
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
@@ -327,7 +333,9 @@ class FailoverWatch:
             and self._promise
         ):
             self._announced_term, old = self._term, self._promise.leader
-            self._agent.event("done", f"deposed the leader {old}, so that a standby takes over")
+            text = f"deposed the leader {old}, so that a standby takes over"
+            # With that task, the new leader's agent has the one alert sent.
+            self._agent.event("done", text, deposed=old, quiet=TIMELINE_TASK in self._agent.reports)
         address = view.addresses.get(view.leader) if view.leader != me else None
         if view.term != self._term or address != (self._leader and self._leader.address):
             if self._leader is not None:
@@ -468,7 +476,10 @@ class FailoverWatch:
         if not self._etcd.write({key: vote}, leases={key: lease}, unchanged=step.unchanged):
             return
         if step.state == SUSPECTS:
-            self._agent.event("seen", f"the leader {view.leader} {self._failure}")
+            now, health = time.monotonic(), self._leader
+            failed_for = max(self._silence(now), health.stalled_for(now) if health else 0.0)
+            text = f"the leader {view.leader} {self._failure}"
+            self._agent.event("seen", text, suspect=view.leader, since=time.time() - failed_for)
         elif step.state == REVOKED:
             self._agent.event("decided", f"refuses to confirm the commits of {view.leader}")
         else:

@@ -13,6 +13,7 @@ from pgstead.agent.backups.server import Failure
 from pgstead.agent.common.process import run_program
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.on_call.cards import CARDS, COMMAND, PROGRAM_FILE, load_cards
+from pgstead.agent.on_call.history import entry_limit, show_history
 from pgstead.agent.on_call.status import STATUS_SECONDS, show_status
 from pgstead.agent.on_call.tools import TOOLS, become
 
@@ -20,6 +21,7 @@ USAGE = """\
 Usage: pgstead-host [--stack NAME] [COMMAND [ARGUMENT...]]
 
   status                    the cluster's state, and what is wrong; the default
+  history [-n NUMBER]       what has happened: commands, new leaders, alerts, backups, reboots
   psql ...                  psql as the superuser, on this host's server
   patronictl ...            e.g. list, history, switchover
   etcdctl ...               e.g. endpoint status -w table
@@ -51,8 +53,8 @@ def parse(words: list[str]) -> tuple[str | None, str, list[str]]:
     command, *rest = words or ["status"]
     if command in ("help", "-h", "--help"):
         return stack, "help", []
-    if command != "status" and command not in TOOLS:
-        known = ", ".join(("status", *TOOLS))
+    if command not in ("status", "history", *TOOLS):
+        known = ", ".join(("status", "history", *TOOLS))
         raise Failure(f"there is no command {command}", hint=f"there are {known}")
     if command == "status" and rest:
         raise Failure("status takes no arguments", hint="--stack NAME comes before the command")
@@ -126,6 +128,8 @@ def _carry_out(words: list[str]) -> int:
     if command == "status":
         os.chdir("/")
         return show_status(cards)
+    if command == "history":
+        return show_history(cards, entry_limit(rest))
     call = TOOLS[command](cards, rest)
     become(call.user)
     _replace_by(call.words, call.environment)

@@ -35,6 +35,7 @@ from pgstead.modules.agent.failover import (
 )
 from pgstead.modules.agent.repair import repair_task
 from pgstead.modules.agent.tasks import Site, Task
+from pgstead.modules.agent.timeline import timeline_task, writes_task
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import AGENT_NOTES, FOLDER, folders, python
@@ -69,6 +70,8 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.subscribers_task,
     upkeep.subscriptions_task,
     repair_task,
+    writes_task,
+    timeline_task,
 )
 """Each gives a machine's task, or None if it has no need of it."""
 

@@ -24,6 +24,7 @@ from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.errors import NotReady, PlatformError, SpecError
+from pgstead.operations.command_records import record_command
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites.refusals import refuse_following
@@ -65,6 +66,7 @@ def backup(
         file,
         name,
         partial(_taken, full=full, say=say),
+        command="backup",
         message="interrupted: a backup that has begun continues",
         hint=f"`pgstead backups {file}` shows it once it is done",
         tell=tell,
@@ -78,6 +80,7 @@ def _on_each(
     name: str | None,
     work: Callable[[Session, T, str], R],
     *,
+    command: str,
     message: str,
     hint: str,
     tell: Tell,
@@ -90,6 +93,7 @@ def _on_each(
         chosen, repositories = some(session, name), repositories_of(session, repository)
         if any(isinstance(one, Servers) for one in chosen):
             refuse_following(session, "it takes and checks no backups")
+        record_command(session, command, name or "", aside=True)
         return stoppable(
             lambda: tuple(
                 done
@@ -175,6 +179,7 @@ def verify(
         file,
         name,
         partial(_tried, say=say),
+        command="backup verify",
         message="interrupted: the check was ended, and its copy removed",
         hint=f"`pgstead backup verify {file}` begins it again",
         tell=tell,

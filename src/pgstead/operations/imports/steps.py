@@ -12,6 +12,7 @@ from pathlib import Path
 from pgstead.clusters.imports import fence
 from pgstead.clusters.imports.sides import ServerError
 from pgstead.errors import Refused, SpecError
+from pgstead.operations.command_records import record_command
 from pgstead.operations.imports import checks, logins, rehearsal, restore
 from pgstead.operations.imports.checks import Checked
 from pgstead.operations.imports.cut_over import CutOver
@@ -93,6 +94,7 @@ def start(
                 "an import with other options has begun",
                 hint="`pgstead import` continues it, and `pgstead import --back` undoes it",
             )
+        record_command(session, "import", aside=True)
         with _hint_to_continue():
             return Import(ends, record, say, notes).copy()
 
@@ -115,7 +117,7 @@ def cut_over(
     With `force`, it goes on although connected roles would lose their login or their rights.
     """
     with _open_import(file, url, say) as running:
-        return running.cut_over(accept, force=force)
+        return _recorded(running, "--cut-over", lambda: running.cut_over(accept, force=force))
 
 
 def back(
@@ -123,11 +125,8 @@ def back(
 ) -> Imported | None:
     """Return to the source with all rows written since the cut-over; before it, undo the import."""
     with _open_import(file, url, say) as running:
-        return (
-            running.back(accept)
-            if running.record.stage.is_after_cut_over
-            else running.cancel(accept)
-        )
+        step = running.back if running.record.stage.is_after_cut_over else running.cancel
+        return _recorded(running, "--back", lambda: step(accept))
 
 
 def finish(
@@ -135,7 +134,15 @@ def finish(
 ) -> Imported | None:
     """Stay with the target, and forget the source."""
     with _open_import(file, url, say) as running:
-        return running.finish(accept)
+        return _recorded(running, "--finish", lambda: running.finish(accept))
+
+
+def _recorded(running: Import, option: str, step: Callable[[], Imported | None]) -> Imported | None:
+    """Take a step that asks the user itself, and put it on the timeline."""
+    record = record_command(running.ends.session, f"import {option}", aside=True)
+    done = step()
+    record["outcome"] = "declined" if done is None else "done"
+    return done
 
 
 @contextmanager

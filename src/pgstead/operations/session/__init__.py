@@ -115,6 +115,8 @@ class Session:
     """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
     sharing: Sharing | None = None
     """What keeps the state with the cluster, if it is kept there."""
+    command: str = field(default="", init=False)
+    """The command that it was opened for; empty if it only reads."""
     is_measured: bool = field(default=False, init=False)
     """Whether the machines were asked for their sizes (`operations.tuning`)."""
     has_read_site: bool = field(default=False, init=False)
@@ -549,6 +551,7 @@ def open_session(
         if held := _take_lock(state, sharing, command, rules) if command else None:
             closing.callback(held.release)
         session = Session(file, stack, state, held, sharing=sharing)
+        session.command = command or ""
         closing.enter_context(session.closing)
         if rules.refuses_copy or (sharing and sharing.is_stored):
             session.ownership.must_be_original()

@@ -29,6 +29,11 @@ _BEAR_FAILOVER = (
 The others leave a cluster without a leader on purpose, or choose the data that is to lead.
 """
 
+CHOOSE_LEADER = frozenset(
+    {FAILOVER, RESTORE, UPGRADE, f"{UPGRADE} --back", "promote", ETCD_RESTORE, "etcd recover"}
+)
+"""A new leader during one of these is planned, although nobody asks Patroni for a switchover."""
+
 STATE_PREFIX = "state "
 """The beginning of all commands that work on the state and leave the machines alone."""
 

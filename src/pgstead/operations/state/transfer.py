@@ -21,6 +21,7 @@ from pgstead.engine.state.export import (
 from pgstead.engine.state.lock import force_unlock, holder_of, is_free
 from pgstead.engine.state.sharing import passphrase_in_content
 from pgstead.errors import StateError
+from pgstead.operations.command_records import record_command
 from pgstead.operations.journal import Work, unreadable
 from pgstead.operations.session import open_session
 from pgstead.operations.state.location import Machines, open_stack_state
@@ -58,6 +59,7 @@ def rekey(file: Path) -> str:
     """Encrypt the keys and passwords with a new key; gives where that key is kept."""
     with open_session(file, command="state rekey") as session:
         session.must_exist()
+        record_command(session, "state rekey")
         return Vault(session.state).rekey()
 
 
