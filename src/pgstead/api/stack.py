@@ -313,9 +313,7 @@ class Stack:
         return tuple(history.history(self.file, limit))
 
     @public
-    def timeline(
-        self, *, since: Moment | None = None, until: Moment | None = None
-    ) -> Timeline:
+    def timeline(self, *, since: Moment | None = None, until: Moment | None = None) -> Timeline:
         """What has happened, the newest first, and which machines could not be asked."""
         with open_session(self.file) as session:
             return history.read_timeline(session, timestamp_of(since), timestamp_of(until))

@@ -4,33 +4,27 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 from pgstead import spec
 from pgstead.agent.timeline.entries import Entry
-from pgstead.clients.patroni import HistoryEntry
 from pgstead.clusters.backups import catalog
-from pgstead.clusters.groups import api
 from pgstead.console.facts import Archive, Facts, Planned
 from pgstead.console.inside import Inspector
 from pgstead.console.jobs import Job, Jobs
 from pgstead.console.probe import Probe
 from pgstead.console.record import Record, leader
 from pgstead.drivers import Driver, connection_string
-from pgstead.engine.state.lock import Holder
-from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, as_pgstead_error
-from pgstead.membership import PatroniMember
-from pgstead.operations import agents, drill_reports, plan
+from pgstead.errors import NotReady, PgsteadError, Refused, as_pgstead_error
+from pgstead.operations import drill_reports, plan
 from pgstead.operations.connect.endpoints import reachable
 from pgstead.operations.history import read_timeline
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.status import sentinel_events
 from pgstead.operations.status.poller import Look, Slowly, Watcher
-from pgstead.sentinel.events import Situation
 
 PLANS, BACKUPS, EVENTS = 30.0, 60.0, 10.0
 """Seconds between two looks at each; what changes the stack has them looked at at once."""

@@ -51,6 +51,7 @@ class World:
     renewed: dict[int, float] = field(default_factory=dict)
     seen_etcd: dict[int, int] = field(default_factory=dict)
     sent: list[tuple[int, Alert]] = field(default_factory=list)
+    recorded: list[tuple[str, str]] = field(default_factory=list)
     tries: int = 0
     recipient: Mapping[str, Any] = field(default_factory=lambda: RECIPIENT)
     beats: list[int] = field(default_factory=list)
@@ -106,6 +107,7 @@ class World:
         folder.mkdir(exist_ok=True)
         member = SimpleNamespace(host=host, cluster="shop", etcd=SimpleNamespace(endpoints=["a"]))
         agent: Any = SimpleNamespace(member=member, folder=str(folder), log=lambda _: None)
+        agent.event = lambda _kind, text, **facts: self.recorded.append((facts["key"], text))
         settings = {"stack": "shop", "recipient": self.recipient, "lost_slots": "lost"}
         etcd: Any = SimpleNamespace(read=read, write=write)
         own = {"machine": f"db-{host}", "machines": MACHINES}

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
-from pgstead.agent.timeline.entries import Entry
 from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.agent.health.finding import STACK_STOPPED, Finding
+from pgstead.agent.timeline.entries import Entry
 from pgstead.clusters.backups.catalog import Backups, Verified
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.postgres.site_links import SiteLink
