@@ -70,6 +70,7 @@ nav:
       - docs/upgrading.md
   - Observe:
       - docs/console.md
+      - docs/history.md
       - docs/inspect.md
       - docs/monitoring.md
       - docs/alerts.md

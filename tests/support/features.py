@@ -59,6 +59,7 @@ FEATURES = {
         "planned work: switchovers, restarts and drains that clients hardly notice",
         "handover|switchover|planned|drain|reboot",
     ),
+    "history": Feature("what has happened: the timeline of `pgstead history`", "history"),
     "hosts": Feature(
         "the platform of hosts with SSH", "hosts|ssh", "unit/reach/|acceptance/production/"
     ),

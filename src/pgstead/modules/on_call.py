@@ -44,6 +44,9 @@ from pgstead.spec.hosts import HostsPlatform
 _PLATFORMS = ("hosts", "libvirt", "openstack")
 """Elsewhere, pgstead itself is at hand."""
 
+_HAS_TIMELINE = "archives_of(cards)"
+"""A condition in the program. In user data, there is no room for the agent's task or for this."""
+
 _ETCD_LOGIN = "/etc/etcd/on-call-login"
 _PASSFILE = f"{standalone.FOLDER}/on-call-pgpass"
 
@@ -90,7 +93,9 @@ def on_call_software(
     files = (
         *secrets,
         File(f"{folder}/{CARD_FILE}", json.dumps(asdict(card), indent=1) + "\n", mode=0o644),
-        *installed_program(context, f"{folder}/{PROGRAM_FILE}", "on_call/main.py", alone=True),
+        *installed_program(
+            context, f"{folder}/{PROGRAM_FILE}", "on_call/main.py", alone=True, never=_HAS_TIMELINE
+        ),
         File(COMMAND, command, mode=0o755),
     )
     if context.unreachable:  # folders would be compared, and cloud-init makes them

@@ -14,6 +14,7 @@ RULES = {
             "agent/backups/recovery.py": "it changes bytes of a WAL segment in place",
             "agent/files/package_folder.py": "it replaces a link",
             "agent/pooler/supervisor.py": "it moves a file within /run",
+            "agent/timeline/archive.py": "it appends to a file",
         },
     ),
     "run_program": (

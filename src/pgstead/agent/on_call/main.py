@@ -13,7 +13,7 @@ from pgstead.agent.backups.server import Failure
 from pgstead.agent.common.process import run_program
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.on_call.cards import CARDS, COMMAND, PROGRAM_FILE, load_cards
-from pgstead.agent.on_call.history import entry_limit, show_history
+from pgstead.agent.on_call.history import archives_of, show_history
 from pgstead.agent.on_call.status import STATUS_SECONDS, show_status
 from pgstead.agent.on_call.tools import TOOLS, become
 
@@ -129,7 +129,10 @@ def _carry_out(words: list[str]) -> int:
         os.chdir("/")
         return show_status(cards)
     if command == "history":
-        return show_history(cards, entry_limit(rest))
+        if archives_of(cards):
+            return show_history(archives_of(cards), rest)
+        hint = "run it on a host with PostgreSQL, or run `pgstead history`"
+        raise Failure("no agent keeps a timeline on this host", hint=hint)
     call = TOOLS[command](cards, rest)
     become(call.user)
     _replace_by(call.words, call.environment)
