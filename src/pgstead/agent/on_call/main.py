@@ -12,7 +12,7 @@ from typing import NoReturn
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.common.process import run_program
 from pgstead.agent.common.wait import ask_all
-from pgstead.agent.on_call.cards import CARDS, COMMAND, PROGRAM_FILE, load_cards
+from pgstead.agent.on_call.cards import CARDS, COMMAND, PROGRAM_FILE, Card, load_cards
 from pgstead.agent.on_call.history import archives_of, show_history
 from pgstead.agent.on_call.status import STATUS_SECONDS, show_status
 from pgstead.agent.on_call.tools import TOOLS, become
@@ -103,6 +103,13 @@ def _show_all(programs: dict[str, str]) -> int:
     return max(codes)
 
 
+def _history(cards: list[Card], arguments: list[str]) -> int:
+    if archives_of(cards):
+        return show_history(archives_of(cards), arguments)
+    hint = "run it on a host with PostgreSQL, or run `pgstead history`"
+    raise Failure("no agent keeps a timeline on this host", hint=hint)
+
+
 def _carry_out(words: list[str]) -> int:
     stack, command, rest = parse(words)
     if command == "help":
@@ -129,10 +136,7 @@ def _carry_out(words: list[str]) -> int:
         os.chdir("/")
         return show_status(cards)
     if command == "history":
-        if archives_of(cards):
-            return show_history(archives_of(cards), rest)
-        hint = "run it on a host with PostgreSQL, or run `pgstead history`"
-        raise Failure("no agent keeps a timeline on this host", hint=hint)
+        return _history(cards, rest)
     call = TOOLS[command](cards, rest)
     become(call.user)
     _replace_by(call.words, call.environment)
