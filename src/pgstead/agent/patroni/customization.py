@@ -10,7 +10,7 @@ from pgstead.agent.patroni.first_segments import mend_first_segments
 from pgstead.agent.patroni.namesakes import keep_namesakes_out, share_aliases
 from pgstead.agent.patroni.own_timeline import share_timeline_queries
 from pgstead.agent.patroni.rewind_login import rewind_as_superuser
-from pgstead.agent.patroni.slot_copies import copy_slots_in_turn
+from pgstead.agent.patroni.slot_copies import advance_slots_quietly, copy_slots_in_turn
 from pgstead.agent.patroni.sockets import change_sockets
 from pgstead.agent.patroni.stale_primary import compare_forgotten_primary, require_current_keys
 from pgstead.agent.patroni.standby_names import name_only_members
@@ -33,6 +33,7 @@ if __name__ == "__main__":
         mend_first_segments,
         copy_failover_slots,
         copy_slots_in_turn,
+        advance_slots_quietly,
         keep_unlisted_slots,
         stop_without_subscribers,
         share_timeline_queries,

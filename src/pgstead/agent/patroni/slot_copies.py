@@ -58,6 +58,16 @@ def _read_snapshots(cursor: Any) -> dict[str, Any]:
     return dict(cursor.fetchall())
 
 
+def advance_slots_quietly() -> None:
+    """PostgreSQL would log six lines for each advance. Patroni logs a failure by itself."""
+
+    @wrapping(patroni_module("postgresql").SlotsHandler)
+    def get_local_connection_cursor(connect: Any, slots: Any, **named: Any) -> Any:
+        if "options" in named:  # only the session that advances slots has any
+            named["options"] += " -c log_min_messages=fatal"
+        return connect(slots, **named)
+
+
 def copy_slots_in_turn() -> None:
     waits_since, copying, postgresql = 0.0, threading.local(), patroni_module("postgresql")
     was_in_vain = False
