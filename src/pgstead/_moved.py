@@ -328,7 +328,10 @@ NAMES = {
         "operations.status.survey": "Seen",
         "operations.status.waits": "SERVING BETWEEN_LOOKS",
     },
-    "operations.switchover": {"clusters.patroni.handover": "DEADLINE=LEADER_SECONDS"},
+    "operations.switchover": {
+        "clusters.patroni.handover": "DEADLINE=LEADER_SECONDS",
+        "operations.cluster_choice": "patroni_members",
+    },
     "operations.stored_state": {"_compat": "fetch=fetch_state"},
     "operations.upgrades.major": {
         "operations.upgrades.checks": "WRITES_STOP",

@@ -1,4 +1,4 @@
-"""The folder for what can be made again, of the user who runs pgstead."""
+"""The folder for what may be deleted at any time, of the user who runs pgstead."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ def cache_folder() -> Path:
     return Path(base).expanduser() / "pgstead"
 
 
-def code_folder(name: str) -> Path | None:
-    """A folder in it for compiled code; None unless this user alone can change it."""
+def private_folder(name: str) -> Path | None:
+    """A folder in it, e.g. for compiled code; None unless this user alone can change it."""
     with suppress(OSError, RuntimeError):
         folder = cache_folder() / name
         for one, mode in ((folder.parents[1], 0o755), (folder.parent, 0o755), (folder, 0o700)):

@@ -90,4 +90,6 @@ def as_pgstead_error(error: Exception) -> PgsteadError:
     """The error as users may see it: one of another class is a bug, and says so."""
     if isinstance(error, PgsteadError):
         return error
-    return PgsteadError(f"internal error: {type(error).__name__}: {error}")
+    bug = PgsteadError(f"internal error: {type(error).__name__}: {error}")
+    bug.__cause__ = error  # for the debug log
+    return bug

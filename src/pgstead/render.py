@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pgstead.agent.common.sql import quote_setting
-from pgstead.caches import code_folder, read_checked, write_checked
+from pgstead.caches import private_folder, read_checked, write_checked
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ def _compiled() -> BytecodeCache | None:
             write_checked(Path(f"{self.prefix}-{bucket.key}"), bucket.bytecode_to_string())
 
     with suppress(OSError):
-        if folder := code_folder("templates"):
+        if folder := private_folder("templates"):
             return Checked(folder)
     return None
 

@@ -18,11 +18,17 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-from pgstead import deadline
+from pgstead import agent, deadline, debug_log
 from pgstead.errors import CommandFailed, MissingSoftware
 
 TAIL_LINES = 15
 """How many of the last lines of standard error an error message quotes."""
+
+LOGGED_LINES = 5
+"""The same for the debug log."""
+
+LONGEST_WORD = 120
+"""In a message or the debug log. A longer one is a program or an encoded request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +51,7 @@ def run(
     output: IO[bytes] | None = None,
     timeout: float = 60.0,
     check: bool = True,
+    logged_as: str = "",
 ) -> Finished:
     """Run a program to its end, or until the caller's `deadline`.
 
@@ -58,6 +65,7 @@ def run(
             program does not die of a closed pipe when pgstead is killed.
         timeout: Seconds after which the program is killed.
         check: Raise when the exit code is not 0.
+        logged_as: What the debug log calls it, in place of its words.
 
     Raises:
         MissingSoftware: There is no such program.
@@ -65,22 +73,26 @@ def run(
     """
     words = tuple(str(word) for word in argv)
     deadline.check()
+    start = partial(
+        subprocess.Popen,
+        words,
+        stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE,
+        stdout=output or subprocess.PIPE,
+        stderr=output or subprocess.PIPE,
+        env=None if env is None else dict(env),
+        cwd=cwd,
+        encoding="utf-8",
+        errors="replace",
+        # Ctrl-C on the terminal is for pgstead alone, which lets the program finish.
+        start_new_session=True,
+        **identity(user),
+    )
+    collect = _output_by_deadline if deadline.is_set() else _output
     try:
-        process = subprocess.Popen(
-            words,
-            stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE,
-            stdout=output or subprocess.PIPE,
-            stderr=output or subprocess.PIPE,
-            env=None if env is None else dict(env),
-            cwd=cwd,
-            encoding="utf-8",
-            errors="replace",
-            # Ctrl-C on the terminal is for pgstead alone, which lets the program finish.
-            start_new_session=True,
-            **identity(user),
-        )
-        collect = _output_by_deadline if deadline.is_set() else _output
-        stdout, stderr = collect(process, stdin, timeout)
+        with debug_log.call(logged_as or f"run {brief(words)}") as call:
+            process = start()
+            stdout, stderr = collect(process, stdin, timeout)
+            call.outcome = outcome(process.returncode, stderr or "")
     except subprocess.TimeoutExpired as error:
         raise CommandFailed(
             f"{shlex.join(words)} did not end within {timeout:g} s",
@@ -92,6 +104,21 @@ def run(
     if check and finished.code != 0:
         raise failure(finished)
     return finished
+
+
+def brief(argv: Sequence[str]) -> str:
+    """A command for the debug log: without the programs and requests that are sent with it."""
+    words = map(agent.name_of, argv)
+    return shlex.join("..." if _is_body(word) else word for word in words)
+
+
+def _is_body(word: str) -> bool:
+    return len(word) > LONGEST_WORD or "\n" in word or word.startswith("{")
+
+
+def outcome(code: int, stderr: str) -> str:
+    """How a program ended, for the debug log."""
+    return f"exit code {code}: {tail(stderr, LOGGED_LINES)}".removesuffix(": ") if code else "ok"
 
 
 def _output(process: subprocess.Popen[str], stdin: str | None, timeout: float) -> tuple[str, str]:

@@ -75,6 +75,10 @@ def run(stack: Stack, *commands: str, code: int | None = 0) -> dict[str, str]:
 
 def assert_nothing_leaks(stack: Stack, marks: Mapping[str, str], said: Mapping[str, str]) -> None:
     execute(stack.dsn(), "SELECT 'what an application sends'")
+    report = stack.folder / f"{new_mark()}.report"
+    stack.run("report", "-o", report.name)
+    assert "what an application sends" not in report.read_text()
+    assert "LOG:  statement ***" in report.read_text()
     texts = {**said, **open_files(stack.folder)}
     for process in stack.processes():
         with suppress(psutil.NoSuchProcess):  # it ended meanwhile

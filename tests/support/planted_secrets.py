@@ -25,6 +25,7 @@ from support.stack import Stack
 ANY = "*"
 """In a path: any name in a mapping."""
 
+_KEPT = (".log", ".db", ".plan", ".report", "pgss_query_texts.stat")
 _STARTED = "started by pgstead: "
 _URL_KEY = re.compile(r"(.*_)?(url|uri|endpoint|repo|proxy|webhook|heartbeat|alertmanager)")
 
@@ -109,6 +110,7 @@ def leaks(marks: Mapping[str, str], texts: Mapping[str, str]) -> list[str]:
 
 def traced(stack: Stack, *words: str, code: int | None = 0) -> str:
     """All that a command prints, and the command line of each program that it starts."""
+    (stack.folder / "home").mkdir(exist_ok=True)  # for the debug log
     done = stack.run("--debug", *words, code=code, program=_tracing_main)
     tracebacks = [file.read_text() for file in stack.folder.glob("pgstead-debug-*.log")]
     return "\n".join((done.stdout, done.stderr, *tracebacks))
@@ -124,11 +126,11 @@ def _tracing_main() -> None:
 
 
 def open_files(*folders: Path) -> dict[str, str]:
-    """The texts of the logs, the state, saved plans, and the files that everybody may read."""
+    """The texts of logs, the state, saved plans, reports, and the files that everybody may read."""
     texts = {}
     for file in (file for folder in folders for file in folder.rglob("*")):
         with suppress(FileNotFoundError):  # the servers run meanwhile
-            is_kept = file.name.endswith((".log", ".db", ".plan", "pgss_query_texts.stat"))
+            is_kept = file.name.endswith(_KEPT)
             if file.is_file() and (is_kept or file.stat().st_mode & 0o004):
                 texts[str(file)] = file.read_bytes().decode("latin-1")
     return texts

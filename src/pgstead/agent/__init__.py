@@ -19,22 +19,31 @@ from functools import cache
 from pgstead.agent._joining import joined
 from pgstead.agent._package import PACKAGES, launcher, package, text_of
 
-__all__ = ["PACKAGES", "command", "joined", "launcher", "package", "source", "text_of"]
+__all__ = ["PACKAGES", "command", "joined", "launcher", "name_of", "package", "source", "text_of"]
 
 _HEADER = re.compile(r"\A(?:#.*\n)+")
 _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)
+
+_sent: dict[str, str] = {}
+"""The names of the programs that `command` has given, by their texts."""
 
 
 def command(name: str, *arguments: str) -> list[str]:
     """The command line that runs a program, such as `disks/grow.sh`, on a machine."""
     stem, suffix = posixpath.splitext(posixpath.basename(name))
     text = joined(name, keeps_lines=True) if suffix == ".py" else source(name)
+    _sent[text] = name
     start = {
         ".sh": ["sh", "-c", text, stem],
         ".py": ["python3", "-c", text],
         ".pl": ["perl", "-e", text],
     }
     return [*start[suffix], *arguments]
+
+
+def name_of(word: str) -> str:
+    """The program's name for a word of a `command` that is its text; any other word as it is."""
+    return _sent.get(word, word)
 
 
 @cache

@@ -295,10 +295,11 @@ class Stack:
         lines: NonNegativeInt | None = None,
         since: Moment | None = None,
         grep: str | None = None,
+        until: Moment | None = None,
     ) -> list[str]:
-        """The last lines of the logs, merged by time: 100, or all `since` a time."""
+        """The last lines of the logs (`until` a time), by time: 100, or all `since` a time."""
         pattern = None if grep is None else logs.searched(grep)
-        wanted = logs.Wanted(lines, timestamp_of(since), pattern)
+        wanted = logs.Wanted(lines, timestamp_of(since), pattern, until=timestamp_of(until))
         return list(logs.logs(self.file, machine, service, wanted=wanted, tell=say))
 
     @public
@@ -338,14 +339,20 @@ class Stack:
         *,
         wait_transactions: Duration | None = None,
         drain: Duration | None = None,
+        cluster: str | None = None,
     ) -> SwitchedOver:
         """Make a standby the leader, by default the best one. No data is lost."""
         with client_limits(wait_transactions, drain):
-            return accepted(switchover.switchover(self.file, to, accept=yes))
+            return accepted(switchover.switchover(self.file, to, accept=yes, cluster=cluster))
 
     @public
     def failover(
-        self, to: str | None = None, *, accept_loss: bool = False, replay: bool = True
+        self,
+        to: str | None = None,
+        *,
+        accept_loss: bool = False,
+        replay: bool = True,
+        cluster: str | None = None,
     ) -> FailedOver:
         """Promote a standby of a cluster without a leader, by default the one with most WAL."""
 
@@ -360,6 +367,7 @@ class Stack:
                 show=show,
                 accept=yes,
                 replay=replay,
+                cluster=cluster,
                 say=say,
             )
         )

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import gc
 import io
+import logging
 import os
+import re
 import sys
 from collections.abc import Callable
 
@@ -25,11 +27,13 @@ def main() -> None:
     """Run the command line and leave with the exit code that docs/commands.md lists."""
     gc.set_threshold(YOUNG)
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # or it reads every package's metadata
-    from pgstead.cli.app import app_for  # noqa: PLC0415 - keeps importing the package cheap
+    from pgstead import debug_files  # noqa: PLC0415 - keeps importing the package cheap
+    from pgstead.cli.app import app_for  # noqa: PLC0415
     from pgstead.cli.failure import guarded  # noqa: PLC0415
     from pgstead.cli.signals import install, leave  # noqa: PLC0415
+    from pgstead.cli.terminal import LOGGED_WARNINGS  # noqa: PLC0415
     from pgstead.computer import allow_open_files  # noqa: PLC0415
-    from pgstead.redaction import remember_environment, remember_urls  # noqa: PLC0415
+    from pgstead.redaction import redact, remember_environment, remember_urls  # noqa: PLC0415
 
     install()
     allow_open_files()
@@ -37,11 +41,19 @@ def main() -> None:
     words = _in_front(sys.argv[1:])
     remember_urls(words)  # errors quote arguments
     remember_environment()
-    code = guarded(
-        lambda: _with_passphrase(lambda: app_for(words)(args=words, standalone_mode=False))
-    )
+    logging.getLogger("pgstead").addHandler(LOGGED_WARNINGS)
+    with debug_files.written(redact(_without_values(words))):
+        code = guarded(
+            lambda: _with_passphrase(lambda: app_for(words)(args=words, standalone_mode=False))
+        )
     gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
     leave(code)
+
+
+def _without_values(words: list[str]) -> str:
+    """The command for its debug log: options and names, but no statement, URL or assignment."""
+    plain = (word if re.fullmatch(r"(--[a-z-]+=)?[\w./-]+", word) else "..." for word in words)
+    return " ".join(["pgstead", *plain])
 
 
 def _with_passphrase(command: Callable[[], object]) -> object:

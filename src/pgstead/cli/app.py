@@ -38,6 +38,7 @@ from pgstead.cli import (
     promote,
     rebuild,
     reindex,
+    report,
     sentinel,
     stack_file,
     state,
@@ -73,6 +74,7 @@ COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
         "metrics": metrics.metrics,
         "alerts": alerts.commands,
         "history": history.history,
+        "report": report.report,
     },
     "Connect": {
         "dsn": connect.dsn,

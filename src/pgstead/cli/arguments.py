@@ -94,6 +94,13 @@ def _offer_passphrase(context: typer.Context, file: Path | None) -> Path | None:
     return file
 
 
+Cluster = Annotated[
+    str | None,
+    typer.Option(
+        "--cluster", metavar="NAME", help="The Patroni cluster, if the stack has several."
+    ),
+]
+
 Repository = Annotated[
     str | None,
     typer.Option(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.arguments import DEFAULT_FILE, Cluster, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, telling
 from pgstead.errors import Refused
 
@@ -26,6 +26,7 @@ def failover(
     to: Annotated[
         str | None, typer.Option("--to", metavar="MEMBER", help="The new leader.")
     ] = None,
+    cluster: Cluster = None,
     accept_loss: Annotated[
         bool,
         typer.Option("--accept-loss", help="Promote even if acknowledged commits may be lost."),
@@ -61,6 +62,7 @@ def failover(
                 file,
                 to,
                 accept_loss=accept_loss,
+                cluster=cluster,
                 show=show,
                 accept=accept,
                 replay=not no_replay,

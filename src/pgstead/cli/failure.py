@@ -11,6 +11,7 @@ from typing import Any
 
 import typer
 
+from pgstead import debug_files
 from pgstead.cli.signals import INTERRUPTED
 from pgstead.errors import Interrupted, PgsteadError, as_pgstead_error
 from pgstead.redaction import redact
@@ -63,7 +64,7 @@ def _unexpected(error: Exception) -> int:
     if isinstance(error, OSError):
         message = f"{error.strerror or error}: {error.filename or ''}".rstrip(": ")
         return _tell(error, message, None, 1)
-    hint = "this is a bug in pgstead; run `pgstead --debug ...` and report the log file"
+    hint = "this is a bug in pgstead; `pgstead report` writes a file for the bug report"
     return _tell(error, as_pgstead_error(error).message, hint, 1)
 
 
@@ -75,6 +76,9 @@ def _tell(error: BaseException | None, message: str, hint: str | None, code: int
     console.print(Text.assemble(("error: ", "bold red"), redact(message)))
     if hint:
         console.print(Text.assemble(("hint: ", "bold cyan"), redact(hint)))
+    written = debug_files.record_failure(error, message)
+    if written and code not in (BAD, INTERRUPTED):  # the message says all about those
+        console.print(Text.assemble(("debug log: ", "bold"), written))
     log = os.environ.get(DEBUG)
     if log and error is not None:
         _keep(error, Path(log))

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import file_and_words, moment_or_age
+from pgstead.cli.arguments import file_and_words, moment_of, moment_or_age
 from pgstead.cli.terminal import say
 
 
@@ -35,6 +35,10 @@ def logs(
             metavar="TIME", help="Only lines since then: a time, or how long ago, e.g. 10m or 2h."
         ),
     ] = None,
+    until: Annotated[
+        str | None,
+        typer.Option(metavar="TIME", help="Only lines up to then: a time, or how long ago."),
+    ] = None,
     grep: Annotated[
         str | None,
         typer.Option(metavar="PATTERN", help="Only lines that match this regular expression."),
@@ -49,7 +53,8 @@ def logs(
 
     file, (machine, service) = file_and_words(words, "[MACHINE] [SERVICE]")
     begin = None if since is None else moment_or_age(since)
-    wanted = Wanted(lines, begin, None if grep is None else searched(grep))
+    end = None if until is None else moment_of(until)
+    wanted = Wanted(lines, begin, None if grep is None else searched(grep), until=end)
     # Ctrl-C is how following ends.
     with suppress(KeyboardInterrupt) if follow else nullcontext():
         for line in run(file, machine, service, follow=follow, wanted=wanted, tell=say):

@@ -12,6 +12,7 @@ from rich.console import Console, Group, RenderableType
 from rich.live import Live
 from rich.text import Text
 
+from pgstead import debug_files
 from pgstead.cli import status_view
 from pgstead.cli.terminal import Format, out
 from pgstead.clients.http import keeping_connections
@@ -76,7 +77,8 @@ def _text(look: Look, console: Console) -> str:
 def _document(look: Look) -> dict[str, Any]:
     if look.status:
         return status_view.as_json(look.status)
-    return {"error": redact(str(look.error))}
+    message = redact(str(look.error))
+    return {"error": message, "log": debug_files.record_failure(look.error, message)}
 
 
 def _dated(look: Look, said: str | dict[str, Any]) -> str:

@@ -6,7 +6,15 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Drain, Output, StackFile, WaitTransactions, Yes
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Cluster,
+    Drain,
+    Output,
+    StackFile,
+    WaitTransactions,
+    Yes,
+)
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping, telling
 
 
@@ -16,6 +24,7 @@ def switchover(
     to: Annotated[
         str | None, typer.Option("--to", metavar="MEMBER", help="The new leader.")
     ] = None,
+    cluster: Cluster = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
@@ -32,7 +41,7 @@ def switchover(
         return confirm(f"Switch from {leader} to {candidates}?", yes=yes)
 
     with telling():
-        done = run(file, to, accept=accept, tell=stopping)
+        done = run(file, to, accept=accept, tell=stopping, cluster=cluster)
     if done is None:
         err().print("Nothing was changed.")
     elif form is Format.JSON:

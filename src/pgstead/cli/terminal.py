@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import sys
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
+from pgstead import debug_log
 from pgstead.errors import SpecError
 from pgstead.redaction import redact
 
@@ -58,14 +60,33 @@ def print_json(document: Any) -> None:
 
 
 def warn(warnings: tuple[str, ...] | list[str]) -> None:
-    """Print warnings on standard error."""
+    """Print warnings on standard error, except those that were logged, and so printed, before."""
+    warnings = [warning for warning in warnings if warning not in LOGGED_WARNINGS.printed]
     if not warnings:
         return
     from rich.text import Text  # noqa: PLC0415 - not needed where nothing is wrong
 
     console = err()
     for warning in warnings:
+        debug_log.note(f"warning: {warning}")
         console.print(Text.assemble(("warning: ", "bold yellow"), redact(warning)))
+
+
+class _LoggedWarnings(logging.Handler):
+    """Prints the warnings that cannot wait for a command's result."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.printed: set[str] = set()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        warning = record.getMessage().removeprefix("warning: ")
+        with suppress(OSError):
+            warn([warning])
+        self.printed.add(warning)
+
+
+LOGGED_WARNINGS = _LoggedWarnings()
 
 
 def telling() -> AbstractContextManager[None]:

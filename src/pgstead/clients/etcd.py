@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead import debug_log
 from pgstead.clients.etcd_answers import (
     Health,
     KeyValue,
@@ -356,7 +357,9 @@ def _parsed(answer: Answer) -> dict[str, Any]:
         reason = str(said.get("error") or said.get("message") or answer.text)
     except (ClientError, AttributeError):
         reason = answer.text.strip()[:300]
-    raise EtcdError(f"{answer.asked}: etcd says: {reason}", reason)
+    error = EtcdError(f"{answer.asked}: etcd says: {reason}", reason)
+    debug_log.note(error.message)  # the status alone does not tell which refusal it is
+    raise error
 
 
 COMPACTED = "has been compacted"

@@ -18,6 +18,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from pgstead import debug_log
 from pgstead.clients.tls import client_context
 from pgstead.connection import host_port
 from pgstead.deadline import stretch
@@ -121,6 +122,14 @@ class KeptHttps:
         asked = f"{method} https://{host_port(server.host, server.port)}{path}"
         data = None if body is None else json.dumps(body)
         sent = {"Content-Type": "application/json", **(headers or {})}
+        with debug_log.call(asked) as call:
+            answer = self._exchange(asked, method, path, data, sent)
+            call.outcome = f"status {answer.status}"
+        return answer
+
+    def _exchange(
+        self, asked: str, method: str, path: str, data: str | None, sent: Mapping[str, str]
+    ) -> Answer:
         try:
             if self._connection is not None:
                 with suppress(*_CLOSED):

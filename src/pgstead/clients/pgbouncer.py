@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from pgstead import debug_log
 from pgstead.agent.common.units import counted
 from pgstead.agent.pooler.console import count_pools, former_processes
 from pgstead.clients.postgres import Login, verified
@@ -90,6 +91,10 @@ class Console:
 
     def ask(self, command: str, seconds: float = SECONDS) -> list[dict[str, str]]:
         """The rows of a command. Raises `ClientError`."""
+        with debug_log.call(f"pooler {self._login}: {command}"):
+            return self._rows(command, seconds)
+
+    def _rows(self, command: str, seconds: float) -> list[dict[str, str]]:
         import psycopg  # noqa: PLC0415 - heavy, and loaded by now
 
         connection = self._connection
@@ -125,11 +130,11 @@ def console(login: Login) -> Iterator[Console]:
     """The console, for the length of a `with`. Raises `ClientError` if it does not answer."""
     import psycopg  # noqa: PLC0415 - heavy: a tenth of a second
 
-    try:
-        with pem_file(login.ca) as ca:
+    with debug_log.call(f"pooler {login}: log in"), pem_file(login.ca) as ca:
+        try:
             connection = psycopg.connect(**verified(replace(login, database=CONSOLE), ca, SECONDS))
-    except psycopg.Error as error:
-        raise ClientError(f"{login}: {str(error).splitlines()[0]}") from None
+        except psycopg.Error as error:
+            raise ClientError(f"{login}: {str(error).splitlines()[0]}") from None
     with closing(connection):
         yield Console(connection, login)
 

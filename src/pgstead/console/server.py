@@ -28,6 +28,7 @@ from socketserver import TCPServer
 from typing import ClassVar
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
+from pgstead import debug_files
 from pgstead.certificates import read
 from pgstead.clients.http import keeping_connections
 from pgstead.connection import host_port
@@ -419,13 +420,15 @@ class Handler(BaseHTTPRequestHandler):
         except PgsteadError as error:
             code = HTTPStatus.FORBIDDEN if isinstance(error, Refused) else HTTPStatus.CONFLICT
             hint = f" ({error.hint})" if error.hint else ""
-            self._json(code, {"error": redact(f"{error.message}{hint}")})
+            log = debug_files.record_failure(error, error.message)
+            self._json(code, {"error": redact(f"{error.message}{hint}"), "log": log})
         except OSError:
             self.close_connection = True
         except Exception as error:  # noqa: BLE001 - no traceback ever reaches a user
             self.close_connection = True
             words = redact(as_pgstead_error(error).message)
-            self._json(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": words})
+            log = debug_files.record_failure(error, words)
+            self._json(HTTPStatus.INTERNAL_SERVER_ERROR, {"error": words, "log": log})
 
     def _json(self, code: HTTPStatus, document: object) -> None:
         self._answer(code, json.dumps(document), "application/json")

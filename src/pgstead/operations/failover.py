@@ -32,9 +32,9 @@ from pgstead.errors import ClientError, NotReady, Refused, SpecError
 from pgstead.membership import PatroniMember
 from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.backups.archive_replay import finish_restore, replay_archive
+from pgstead.operations.cluster_choice import chosen_cluster, patroni_members
 from pgstead.operations.command_records import record_command
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.switchover import patroni_members
 from pgstead.waiting import wait
 
 DEADLINE = 300.0
@@ -88,6 +88,7 @@ def failover(
     accept: Callable[[FailoverPlan], bool],
     replay: bool = True,
     say: Callable[[str], None] = lambda _: None,
+    cluster: str | None = None,
 ) -> FailedOver | None:
     """Promote `to`, or the standby with most WAL; None if the user declined.
 
@@ -101,9 +102,8 @@ def failover(
             with session.holds.during("failover"):
                 finish_restore(session, say)
         groups = session.groups_with_reach
-        members = patroni_members(session)
-        named = next((member for member in members if member.name == to), members[0])
-        scope = groups.patroni[named.scope]
+        scope = chosen_cluster(session, cluster, to)
+        members = [member for member in patroni_members(session) if member.scope == scope.name]
         try:
             seen = read_succession(groups, scope)
         except ClientError as error:

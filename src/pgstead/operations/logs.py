@@ -56,7 +56,7 @@ AGAIN = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Which lines: the last `lines`, not from before `since`, in which `pattern` is found.
+    """Which lines: the last `lines` between `since` and `until`, in which `pattern` is found.
 
     Without a pattern and `routine`, those are left out that would hide all others.
     """
@@ -65,6 +65,11 @@ class Wanted:
     since: float | None = None
     pattern: re.Pattern[str] | None = None
     routine: bool = False
+    until: float | None = None
+
+    def __post_init__(self) -> None:
+        if self.since is not None and self.until is not None and self.until < self.since:
+            raise SpecError("the range ends before it begins", hint="swap --since and --until")
 
     @property
     def read(self) -> int:
@@ -80,6 +85,8 @@ class Wanted:
     def has(self, line: Line) -> bool:
         """Whether the line passes the filters."""
         if self.since is not None and line.at < self.since:
+            return False
+        if self.until is not None and line.at > self.until:
             return False
         if self.pattern is not None:
             return self.pattern.search(line.raw) is not None
@@ -121,7 +128,9 @@ class Source:
 
     def read(self, wanted: Wanted) -> list[Line]:
         """The lines that it has now. Raises `PlatformError`."""
-        lines = self.reach().logs(self.service, lines=wanted.read, since=wanted.since)
+        lines = self.reach().logs(
+            self.service, lines=wanted.read, since=wanted.since, until=wanted.until
+        )
         return list(stamped(lines, self.name, first=self.service == "haproxy"))
 
 
@@ -142,23 +151,28 @@ def logs(
     several merged logs cannot be read. Raises `SpecError` for an unknown machine or service,
     `StateError` if the stack is not up.
     """
+    if follow and wanted.until is not None:
+        raise SpecError("give one of --follow and --until")
     with open_session(file) as session:
         session.use_running()
-        sources = _sources(session, machine, service)
+        sources = sources_of(session, machine, service)
         alone = len(sources) == 1
         if lines is not None:
             found = _unmerged(sources, lines, follow=follow)
-        elif alone and wanted.since is None and wanted.pattern is None:
+        elif alone and (wanted.since, wanted.until, wanted.pattern) == (None, None, None):
             found = _unmerged(sources, wanted.shown, follow=follow)
         else:
             search = _followed if follow else _merged
             merged = search(sources, replace(wanted, routine=alone), tell)
-            found = (line.raw for line in merged) if alone else map(_shown(sources), merged)
+            found = (line.raw for line in merged) if alone else map(formatter(sources), merged)
         for line in found:
-            yield _harmless(redact(line))
+            yield harmless(redact(line))
 
 
-def _sources(session: Session, machine: str | None, service: str | None) -> tuple[Source, ...]:
+def sources_of(
+    session: Session, machine: str | None = None, service: str | None = None
+) -> tuple[Source, ...]:
+    """The logs of a service, a machine or all machines. Raises `SpecError` for an unknown one."""
     found: list[Source] = []
     for one in session.machines if machine is None else (session.machine(machine),):
         names = [each.name for each in one.software.services if not each.guest_only]
@@ -296,7 +310,8 @@ class Held:
             yield heapq.heappop(self._waiting)[2]
 
 
-def _shown(sources: Sequence[Source]) -> Callable[[Line], str]:
+def formatter(sources: Sequence[Source]) -> Callable[[Line], str]:
+    """Gives a line with its local time and its source, in columns."""
     width = max(len(source.name) for source in sources)
 
     def show(line: Line) -> str:
@@ -310,7 +325,7 @@ def _shown(sources: Sequence[Source]) -> Callable[[Line], str]:
 _CONTROL = {number: f"\\x{number:02x}" for number in {*range(32), *range(127, 160)} - {ord("\t")}}
 
 
-def _harmless(line: str) -> str:
+def harmless(line: str) -> str:
     """The line without tokens, and without characters that a terminal would obey."""
     return TOKEN.sub(r"\1***", line).translate(_CONTROL)
 

@@ -16,6 +16,7 @@ from pgstead.clusters.patroni.rolling_restart import NEEDS_REINDEX
 from pgstead.clusters.patroni.view import awaits_promotion
 from pgstead.errors import NotReady, SpecError
 from pgstead.membership import PatroniMember
+from pgstead.operations.cluster_choice import chosen_cluster
 from pgstead.operations.command_records import record_command
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.results import SwitchedOver
@@ -28,21 +29,24 @@ NEVER = "nofailover"
 
 
 def switchover(
-    file: Path, to: str | None, *, accept: Callable[[str, str], bool], tell: Tell = nobody
+    file: Path,
+    to: str | None,
+    *,
+    accept: Callable[[str, str], bool],
+    tell: Tell = nobody,
+    cluster: str | None = None,
 ) -> SwitchedOver | None:
     """Switch to `to`, or to the best standby; None if the user declined.
 
     `accept` gets the names of the leader and of the candidates. Raises `SpecError` for a member
-    that cannot lead, and `NotReady` if there is no leader. On Ctrl-C, `tell` is called at once and
-    `Interrupted` raised.
+    that cannot lead or an unclear `cluster`, and `NotReady` if there is no leader. On Ctrl-C,
+    `tell` is called at once and `Interrupted` raised.
     """
     with open_session(file, command="switchover") as session:
         session.use_running()
-        members = patroni_members(session)
-        view = view_of(members)
+        scope = chosen_cluster(session, cluster, to)
+        view = view_of(tuple(scope.members.values()))
         leader = view.leader
-        scopes = session.groups_with_reach.patroni
-        scope = scopes.get(view.scope) or scopes[members[0].scope]
         if leader is None or awaits_promotion(scope, leader.name):
             raise NotReady("there is no leader to replace", hint="see `pgstead status`")
         if to and view.member(to) is None:
@@ -68,17 +72,8 @@ def switchover(
         return replace(done, needs_reindex=done.after in differing)
 
 
-def patroni_members(session: Session) -> tuple[PatroniMember, ...]:
-    """The stack's Patroni members. Raises `SpecError` if there are none."""
-    found = [machine.membership for machine in session.machines]
-    members = tuple(member for member in found if isinstance(member, PatroniMember))
-    if not members:
-        raise SpecError(f"the stack {session.stack.name} has no Patroni cluster")
-    return members
-
-
 def view_of(members: Sequence[PatroniMember]) -> ClusterView:
-    """The cluster, as seen by the first member that answers. Raises `NotReady` if none does."""
+    """One cluster, as the first of its members to answer sees it. Raises `NotReady`."""
     reasons: list[str] = []
 
     def ask(member: PatroniMember) -> ClusterView | None:

@@ -188,6 +188,7 @@ def _carried_out(
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
+    if session.sharing is not None or session.stack.state.url is not None:
         applied_files.note(
             session.journal.entry(applied_files.ENTRY), session.stack, session.materials
         )

@@ -12,7 +12,7 @@ from typing import Protocol, Self, runtime_checkable
 from pgstead import agent
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import File
-from pgstead.run import tail
+from pgstead.run import brief, tail
 
 _VARIABLE = re.compile(r"[A-Za-z_]\w*=.*", re.ASCII)
 
@@ -59,6 +59,11 @@ def named(argv: Sequence[str]) -> list[str]:
     return list(argv)
 
 
+def logged(machine: str, argv: Sequence[str]) -> str:
+    """What the debug log calls a command on a machine."""
+    return f"on {machine}: {brief(named([agent.name_of(word) for word in argv]))}"
+
+
 def as_user(user: str, argv: Sequence[str]) -> list[str]:
     """The command line that runs a command as the user of a service, where `Reach.run` is root.
 
@@ -86,10 +91,12 @@ class Reach(Protocol):
         follow: bool = False,
         lines: int = 100,
         since: float | None = None,
+        until: float | None = None,
     ) -> Iterator[str]:
         """The last lines of a service's log, then new ones as they come.
 
-        Lines from before `since`, in seconds since 1970, may be left out, but need not be.
+        Lines from before `since`, in seconds since 1970, may be left out, but need not be. With
+        `until`, the result has at least the last lines before then, and may have others too.
         """
 
 

@@ -15,7 +15,7 @@ from pgstead.agent.services.states import ServiceState
 from pgstead.errors import PlatformError
 from pgstead.machine import File, unit_of
 from pgstead.reach.base import Finished, named
-from pgstead.run import TAIL_LINES
+from pgstead.run import LONGEST_WORD, TAIL_LINES
 from pgstead.waiting import pause
 
 FOLLOW_SECONDS = 1.0
@@ -35,9 +35,6 @@ LATE = "pgstead-late"
 
 SAY_LATE = f"code=$?; [ $code = {TIMED_OUT} ] && echo {LATE} >&2"
 """Follows a bounded command in a shell; the exit code is in `$code` then."""
-
-_LONGEST_WORD = 120
-"""In a message. A longer one is an encoded request."""
 
 _CURSOR = "-- cursor: "
 _NAME = re.compile(r"[A-Za-z0-9@_.:-]+")
@@ -137,6 +134,7 @@ class GuestReach:
         follow: bool = False,
         lines: int = 100,
         since: float | None = None,
+        until: float | None = None,
     ) -> Iterator[str]:
         """The last lines of a service's log, then new ones as they come.
 
@@ -145,7 +143,11 @@ class GuestReach:
         if not _NAME.fullmatch(service):
             raise PlatformError(f"{service!r} is not a valid service name")
         begin = [] if since is None else [f"--since=@{int(since)}"]
-        found, cursor = self._journal(service, f"--lines={lines}", *begin)
+        # Without --reverse, the systemd of Debian 12 counts the lines from the journal's end.
+        end = [] if until is None else ["--reverse", f"--until=@{int(until) + 1}"]
+        found, cursor = self._journal(service, f"--lines={lines}", *begin, *end)
+        if end:
+            found = _oldest_first(found)
         if not found:
             self._require_unit(service)
         yield from found
@@ -196,6 +198,12 @@ class GuestReach:
         return PlatformError(f"files of machine {self.transport.machine} cannot be read: {why}")
 
 
+def _oldest_first(lines: Sequence[str]) -> list[str]:
+    """The entries of a journal in reverse order. An entry's further lines are indented."""
+    entries = re.split(r"\n(?=\S)", "\n".join(lines))
+    return [line for entry in reversed(entries) for line in entry.splitlines()]
+
+
 def bounded(argv: Sequence[str], seconds: float) -> list[str]:
     """The command with a time limit in the guest itself, so that nothing is left running."""
     usual = agent.command("guests/start.sh")
@@ -230,7 +238,7 @@ def described(files: Sequence[Text]) -> str:
 
 def late(machine: str, argv: Sequence[str], seconds: float) -> PlatformError:
     """The error for a command that did not end in time."""
-    words = (word if len(word) <= _LONGEST_WORD else "..." for word in named(argv))
+    words = (word if len(word) <= LONGEST_WORD else "..." for word in named(argv))
     return PlatformError(
         f"on machine {machine}, {shlex.join(words)} did not end within {seconds:g} s",
         hint="run it there by hand to see what it waits for",

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from pgstead import agent
+from pgstead import agent, debug_log
 from pgstead.errors import NotReady, PlatformError
-from pgstead.reach.base import Finished
+from pgstead.reach.base import Finished, logged
 from pgstead.reach.guest import (
     SAY_LATE,
     GuestReach,
@@ -29,6 +29,7 @@ from pgstead.reach.guest import (
     late,
     script,
 )
+from pgstead.run import outcome
 from pgstead.waiting import wait, waiting_for_command
 
 Call = Callable[[str], str]
@@ -59,8 +60,10 @@ class AgentTransport:
         """Run a command; see `reach.guest.Transport.execute`."""
         # By a shell: for it, a missing program is an exit code and not an error of the agent.
         path, *words = script(f'"$@"; {SAY_LATE}; exit $code', *bounded(argv, timeout))
-        started = self._ask("guest-exec", {"path": path, "arg": words, "capture-output": True})
-        done = self._ended(_number(started, "pid"), argv, timeout)
+        with debug_log.call(f"guest agent {logged(self.machine, argv)}") as call:
+            started = self._ask("guest-exec", {"path": path, "arg": words, "capture-output": True})
+            done = self._ended(_number(started, "pid"), argv, timeout)
+            call.outcome = outcome(done.code, done.stderr)
         if is_late(done.code, done.stderr):
             raise late(self.machine, argv, timeout)
         return done
@@ -70,7 +73,8 @@ class AgentTransport:
         what = described(files)
         part = self._settled(what, script(_NEW_PART)).stdout.strip()
         try:
-            self._fill(part, json.dumps(list(files)).encode())
+            with debug_log.call(f"guest agent on {self.machine}: send {what}"):
+                self._fill(part, json.dumps(list(files)).encode())
             self._settled(what, from_file(part, agent.command("files/write_all.py")))
         except BaseException:
             with suppress(PlatformError):  # the first error is the one to report

@@ -18,7 +18,7 @@ from pgstead.agent.services.states import ServiceState
 from pgstead.errors import CommandFailed, MissingSoftware, PlatformError
 from pgstead.machine import File
 from pgstead.programs import SYSTEM_PATH
-from pgstead.reach.base import Finished
+from pgstead.reach.base import Finished, logged
 from pgstead.run import identity, run
 
 FOLLOW_SECONDS = 0.2
@@ -79,6 +79,7 @@ class LocalReach:
                 cwd=self.folder if self.folder.is_dir() else Path("/"),
                 timeout=timeout,
                 check=False,
+                logged_as=f"run {logged(self.machine, words)}",
             )
         except (CommandFailed, MissingSoftware) as error:
             raise PlatformError(f"{self.machine}: {error.message}", hint=error.hint) from error
@@ -111,6 +112,7 @@ class LocalReach:
         follow: bool = False,
         lines: int = 100,
         since: float | None = None,
+        until: float | None = None,
     ) -> Iterator[str]:
         """The last lines of a service's log, then new ones as they come.
 
@@ -124,6 +126,9 @@ class LocalReach:
                 hint=f"it has logs of: {', '.join(self._services(path.parent)) or 'none'}",
             )
         with log:
+            if until is not None:  # only the caller can read the lines' times
+                yield from (line.rstrip("\n") for line in chain(self._older(path, since or 0), log))
+                return
             start = _before_last(log, lines)
             log.seek(start)
             older = [] if since is None or start else self._older(path, since)

@@ -17,7 +17,7 @@ from pgstead import agent
 from pgstead.agent.common.files import write_durably
 from pgstead.errors import CommandFailed, PlatformError
 from pgstead.reach import sudo
-from pgstead.reach.base import Finished
+from pgstead.reach.base import Finished, logged
 from pgstead.reach.guest import (
     SAY_LATE,
     GuestReach,
@@ -152,9 +152,10 @@ def run_client(
 ) -> Finished:
     """Run ssh, which has the machine run `argv`. Raises `PlatformError` if that is late."""
     deadline = timeout + 2 * CONNECT_SECONDS
+    title = f"ssh {logged(machine, argv)}"
     try:
         with waiting_for_command(machine, deadline):
-            done = run(client, stdin=stdin, timeout=deadline, check=False)
+            done = run(client, stdin=stdin, timeout=deadline, check=False, logged_as=title)
     except CommandFailed as error:
         raise late(machine, argv, timeout) from error
     if is_late(done.code, done.stderr):

@@ -63,6 +63,11 @@ def loads(
     return _stack(tree, replace(source, root=marks), environ)
 
 
+def written_tree(path: Path) -> dict[str, Tree]:
+    """The file's keys and values, unchecked. Raises `SpecError` if it is not YAML."""
+    return read(_text(path).removeprefix("\ufeff"), SourceMap(str(path), path.parent))[0]
+
+
 def from_tree(
     tree: Mapping[str, Tree],
     *,

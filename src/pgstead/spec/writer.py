@@ -84,8 +84,8 @@ def expand(stack: Stack) -> str:
     for key in ("certificate_authorities", "passwords"):
         if names := getattr(stack, key):
             head[key] = _as_written(stack.written.get(key), names)
-    modules = "\n".join(textwrap.indent(_dump(one), "  ") for one in _module_trees(stack))
-    return _dump(head) + ("modules:\n" + modules if modules else "modules: {}\n")
+    modules = "\n".join(textwrap.indent(dump(one), "  ") for one in _module_trees(stack))
+    return dump(head) + ("modules:\n" + modules if modules else "modules: {}\n")
 
 
 def renamed(stack: Stack, name: str) -> str:
@@ -101,7 +101,7 @@ def renamed(stack: Stack, name: str) -> str:
     alerts = written.pop("alerts", None) or {}
     if receivers := {key: value for key, value in alerts.items() if value and key != "heartbeat"}:
         written["alerts"] = receivers
-    return _dump(written)
+    return dump(written)
 
 
 def _as_written(written: Tree, names: Mapping[str, Any]) -> dict[str, Tree]:
@@ -116,6 +116,6 @@ def _module_trees(stack: Stack) -> list[dict[str, Tree]]:
     ]
 
 
-def _dump(tree: Tree) -> str:
+def dump(tree: Tree) -> str:
     text: str = yaml.dump(tree, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=1 << 20)
     return text

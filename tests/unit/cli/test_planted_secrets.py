@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -15,9 +16,10 @@ from typing import Any
 import pytest
 
 from pgstead.certificates import CertificateRequest, issue, make_authority
-from pgstead.errors import PgsteadError
+from pgstead.errors import PgsteadError, SpecError
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
+from pgstead.operations.report.masks import masked_stack_file
 from pgstead.platforms.guests.keys import derived
 from pgstead.redaction import redact
 from pgstead.spec import load
@@ -235,8 +237,10 @@ def test_no_command_shows_a_planted_secret(
         stack.file.write_text(json.dumps({"name": stack.name, **tree}))
         texts = {
             command: traced(stack, *command.split(), stack.file.name, code=code)
-            for command, code in commands.items()
+            for command, code in {**commands, "report -o bug.report": 0}.items()
         }
+    assert "\n===== debug log " in (tmp_path / "bug.report").read_text()
+    assert "\n===== stack file " in (tmp_path / "bug.report").read_text()
     assert leaks(marks, texts | open_files(tmp_path)) == []
 
 
@@ -267,6 +271,10 @@ def test_no_error_quotes_a_malformed_secret(place: Place, tmp_path: Path) -> Non
             build(load(file, environ={}), Context(Facts("memory", {}), FakeMaterials()))
         except PgsteadError as error:
             errors[spelling] = redact(f"{error.message}\n{error.hint}")
+        with suppress(SpecError):  # it is not YAML
+            errors[f"the report of {spelling}"] = masked_stack_file(
+                file, is_valid=spelling not in errors
+            )
     assert f"{place.key}s: unknown key" in errors["KEYs: MARK"], "the file leads to the place"
     assert leaks(marks, errors) == []
 

@@ -6,7 +6,7 @@ import pytest
 from jinja2 import DictLoader, Environment
 
 from pgstead import render
-from pgstead.caches import code_folder
+from pgstead.caches import private_folder
 
 
 @pytest.fixture
@@ -17,9 +17,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.parametrize("level", [".", "..", "../.."])
 def test_a_folder_that_others_may_change_is_not_used(folder: Path, level: str) -> None:
-    assert code_folder("templates") == folder
+    assert private_folder("templates") == folder
     (folder / level).chmod(0o777)
-    assert code_folder("templates") is None
+    assert private_folder("templates") is None
 
 
 def test_a_damaged_template_is_compiled_again(folder: Path) -> None:

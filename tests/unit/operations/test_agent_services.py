@@ -15,7 +15,7 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.resource import Present, Recorded, Resource
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
-from pgstead.operations.logs import _sources
+from pgstead.operations.logs import sources_of
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.software import actions, attributes
 
@@ -63,7 +63,7 @@ def test_the_agent_replaces_them_without_disturbing_patroni(session: Session) ->
 
 def test_their_names_give_the_log_that_the_machine_has(session: Session) -> None:
     def logs(service: str | None, machine: str = "postgres-1") -> list[str]:
-        return [one.service for one in _sources(session, machine, service)]
+        return [one.service for one in sources_of(session, machine, service)]
 
     assert logs("backup") == logs("lost-slots") == logs("lost-clients") == ["agent"]
     with pytest.raises(SpecError, match="etcd-1 has no service lost-slots"):

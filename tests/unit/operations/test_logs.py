@@ -6,6 +6,7 @@ import itertools
 import re
 from collections.abc import Callable, Iterator
 from datetime import datetime
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
@@ -14,6 +15,7 @@ from pgstead.errors import PlatformError, SpecError
 from pgstead.operations import logs
 from pgstead.operations.logs import HELD, Held, Line, Source, Wanted, searched, stamped
 from pgstead.reach.base import Reach
+from pgstead.reach.local import on_this_computer
 
 BEGIN = datetime.fromisoformat("2026-12-23T22:44:00+00:00").timestamp()
 
@@ -101,6 +103,24 @@ def test_lines_are_merged_by_time_without_routine() -> None:
     assert merged(Wanted(pattern=re.compile("o")), ONE, TWO)[2] == "INFO: no action. I am a"
 
 
+def test_lines_end_at_a_moment() -> None:
+    assert merged(Wanted(until=BEGIN + 2), ONE, TWO) == ["one", "two"]
+    assert merged(Wanted(since=BEGIN + 2, until=BEGIN + 3), ONE, TWO) == ["two"]
+    assert merged(Wanted(lines=1, until=BEGIN + 1), ONE, TWO) == ["one"]
+    with pytest.raises(SpecError, match="ends before it begins"):
+        Wanted(since=BEGIN + 2, until=BEGIN)
+
+
+def test_the_lines_before_a_moment_are_found_behind_many_later_ones(tmp_path: Path) -> None:
+    log = tmp_path / "patroni.log"
+    log.with_suffix(".log.1").write_text("2026-12-23T22:44:01Z rotated\n")
+    log.write_text(
+        "2026-12-23T22:44:02Z early\n" + "2026-12-23T22:44:09Z late\n" * 2 * logs.SEARCHED
+    )
+    local = Source("a", str(log), lambda: on_this_computer(None))
+    assert merged(Wanted(until=BEGIN + 5), local) == ["rotated", "early"]
+
+
 def test_a_machine_that_is_away_does_not_hide_the_others() -> None:
     told: list[str] = []
     assert merged(Wanted(), source("c", "down"), TWO, tell=told.append) == ["two", "four"]
@@ -149,4 +169,4 @@ def test_a_wrong_pattern_is_named() -> None:
 
 
 def test_a_log_cannot_control_the_terminal() -> None:
-    assert logs._harmless("a\tb\x1b[2J\r") == "a\tb\\x1b[2J\\x0d"
+    assert logs.harmless("a\tb\x1b[2J\r") == "a\tb\\x1b[2J\\x0d"

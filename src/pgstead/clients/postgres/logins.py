@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
+from pgstead import debug_log
 from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.agent.postgres.reserve import (
     AS_WAL_SENDER,
@@ -124,10 +125,12 @@ def open_connection(
             return None
         return connection
 
-    try:
-        return wait(attempt, deadline=seconds, what=f"{login} to start")
-    except NotReady:
-        raise ClientError(f"{login}: {last_error[0]}") from None
+    with debug_log.call(str(login)) as call:
+        call.outcome = "logged in"
+        try:
+            return wait(attempt, deadline=seconds, what=f"{login} to start")
+        except NotReady:
+            raise ClientError(f"{login}: {last_error[0]}") from None
 
 
 def _refusal(login: Login, error: psycopg.OperationalError) -> ClientError:

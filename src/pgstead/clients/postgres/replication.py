@@ -100,7 +100,7 @@ class ReplicationStatements(Statements):
         slot = f"pgstead_horizon_{self._connection.info.backend_pid}"
         self.run(f"CREATE_REPLICATION_SLOT {slot} TEMPORARY PHYSICAL")
         start = f"START_REPLICATION SLOT {slot} PHYSICAL {self.texts('IDENTIFY_SYSTEM')[2]}"
-        with self._client_errors():
+        with self._client_errors(start):
             send_upstream(self._connection, start, struct.pack("!c16xII", b"h", oldest, epoch))
 
     def drop_slot(self, name: str) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, LiteralString, Self
 
+from pgstead import debug_log
 from pgstead.agent.common.sql import quote_ident
 from pgstead.clients.postgres import logins
 from pgstead.clients.postgres.logins import CONNECT_SECONDS, Login, first_line, open_connection
@@ -23,9 +25,20 @@ FIRST_TO_CHECK_CLIENTS = 140000
 DUPLICATE = ("42710", "42P04")
 IN_USE = "55006"
 
+_BEFORE_VALUES = re.compile(r"[A-Za-z_\s.,(*]{0,80}")
+
 
 class AlreadyExists(ClientError):
     """The role or database to create exists already."""
+
+
+@contextmanager
+def logged_if_failed(server: str, statement: str) -> Iterator[None]:
+    """The debug log gets only the statement's first words, which end before any value."""
+    beginning = _BEFORE_VALUES.match(statement)
+    with debug_log.call(f"{server}: {beginning[0] if beginning else ''} ...") as call:
+        call.outcome = None
+        yield
 
 
 class Statements:
@@ -59,20 +72,20 @@ class Statements:
 
     def rows(self, sql: LiteralString, *values: object) -> list[tuple[Any, ...]]:
         """The rows of a statement; none if it gives no rows."""
-        with self._client_errors():
+        with self._client_errors(sql):
             cursor = self._connection.execute(sql, values or None)
             return cursor.fetchall() if cursor.description else []
 
     def texts(self, statement: str) -> list[str]:
         """The one row of a statement as the server sends it; NULL is an empty text."""
-        with self._client_errors():
+        with self._client_errors(statement):
             result = self._connection.execute(statement.encode(), prepare=False).pgresult
         assert result is not None  # noqa: S101 - the statement has run
         return [(result.get_value(0, column) or b"").decode() for column in range(result.nfields)]
 
     def last_value(self, statements: str) -> Any:
         """The one value that the last of several statements gives; they are one transaction."""
-        with self._client_errors():
+        with self._client_errors(statements):
             cursor = self._connection.execute(statements.encode(), prepare=False)
             while cursor.nextset():
                 pass
@@ -80,7 +93,7 @@ class Statements:
 
     def run(self, statement: str) -> None:
         """Run a statement that gives no rows, and in which everything is quoted already."""
-        with self._client_errors():
+        with self._client_errors(statement):
             self._connection.execute(statement.encode(), prepare=False)
 
     @contextmanager
@@ -90,7 +103,7 @@ class Statements:
         Without `flush` the commit waits neither for the disk nor for a standby: for changes
         that a later commit of the same session makes durable.
         """
-        with self._client_errors(), self._connection.transaction():
+        with self._client_errors("transaction"), self._connection.transaction():
             if not flush:
                 self._connection.execute("set local synchronous_commit to off")
             yield
@@ -158,13 +171,14 @@ class Statements:
         self.run(statement.format(*map(quote_ident, names)))
 
     @contextmanager
-    def _client_errors(self) -> Iterator[None]:
+    def _client_errors(self, statement: str) -> Iterator[None]:
         import psycopg  # noqa: PLC0415 - heavy, and loaded by now
 
-        try:
-            yield
-        except psycopg.Error as error:
-            raise self._error(error) from None
+        with logged_if_failed(str(self._login), statement):
+            try:
+                yield
+            except psycopg.Error as error:
+                raise self._error(error) from None
 
     def _error(self, error: psycopg.Error) -> ClientError:
         if error.sqlstate == IN_USE and "accessed by other users" in str(error):

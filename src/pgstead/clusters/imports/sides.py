@@ -13,11 +13,12 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
-from pgstead import redaction
+from pgstead import debug_log, redaction
 from pgstead.agent.common.urls import ESCAPES
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.agent.postgres.role_code import PLANNING
 from pgstead.clients.postgres import first_line
+from pgstead.clients.postgres.statements import logged_if_failed
 from pgstead.clusters.imports.watchdog import Patience, Watchdog
 from pgstead.clusters.source import poolers
 from pgstead.errors import ClientError, SpecError
@@ -88,7 +89,7 @@ class Database:
 
     def rows(self, statements: str) -> list[tuple[Any, ...]]:
         """The rows of the last statement, if it gives any."""
-        with self.errors():
+        with logged_if_failed(self.title, statements), self.errors():
             cursor = self.connection.execute(statements.encode(), prepare=False)
             while cursor.nextset():
                 pass
@@ -166,16 +167,17 @@ class Side:
             "client_encoding": "UTF8",
             **more,
         }
-        try:
-            connection = psycopg.connect(
-                autocommit=True, cursor_factory=psycopg.ClientCursor, **given
-            )
-        except psycopg.Error as error:
-            if poolers.has_refused(str(error)):
-                raise self._behind_pooler() from None
-            if may_show_password(self.parameters):
-                raise ServerError(f"{self.title}: {UNQUOTED}") from None
-            raise ServerError(f"{title}: {first_line(error)}") from None
+        with debug_log.call(f"log in to {self.title}"):
+            try:
+                connection = psycopg.connect(
+                    autocommit=True, cursor_factory=psycopg.ClientCursor, **given
+                )
+            except psycopg.Error as error:
+                if poolers.has_refused(str(error)):
+                    raise self._behind_pooler() from None
+                if may_show_password(self.parameters):
+                    raise ServerError(f"{self.title}: {UNQUOTED}") from None
+                raise ServerError(f"{title}: {first_line(error)}") from None
         beside = {**given, "dbname": self.home or name, "replication": None}
         watchdog = Watchdog(connection, beside, self.patience)
         with closing(connection), watchdog.watching():

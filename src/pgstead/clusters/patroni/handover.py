@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
 
+from pgstead import debug_log
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.agent.failover.cluster import FOLLOWS
@@ -46,6 +47,7 @@ from pgstead.modules.patroni_server.machine import HANDOVER
 from pgstead.parallel import together
 from pgstead.reach.base import as_user
 from pgstead.reach.work import LONGEST, call_patiently
+from pgstead.redaction import redact
 from pgstead.waiting import pause, wait, waiting_for
 
 T = TypeVar("T")
@@ -64,6 +66,9 @@ _REPLAY_SECONDS = 10.0
 _WARM_SECONDS = 10.0
 
 _DECLINES = ("Switchover failed", "no good candidates have been found")
+_NOT_FOUND = 127
+"""The exit code of a shell that does not find a program."""
+
 _ATTEMPTS = 5
 """Their pauses add up to 30 s, which is half the time that the successor's guard stays ready."""
 
@@ -305,13 +310,15 @@ class _Program:
         self.follows = is_following(patroni_view.config(scope) or {})
         balancers = {**scope.balancers, **scope.poolers}
         trial: Mapping[str, Any]
+        failures: list[str] = []
         if self.follows or paused:
             trial = {"refused": FOLLOWS if self.follows else PAUSED}
         elif "standbys" in request and not request["successor"]:
             trial = {"refused": "no standby is known to be able to take over"}
         else:
             places = _places(balancers, scope.poolers)
-            trial = _ask(scope, machine, {**request, "balancers": places, "trial": True})
+            asked = {**request, "balancers": places, "trial": True}
+            trial = _ask(scope, machine, asked, failed=failures.append)
         self._is_usable = "poolers" in trial
         reached = {name: balancers[name] for name in trial.get("haproxies", ())}
         rest = {k: m for k, m in scope.poolers.items() if k not in trial.get("poolers", ())}
@@ -323,7 +330,7 @@ class _Program:
             "transaction_seconds": 0 if self._rest else seconds,
             "login_seconds": 0 if self._rest else 1,  # the rest is paused until the program ends
         }
-        lacks = f"pgstead cannot start the handover on {machine}; `pgstead up` installs it"
+        lacks = ": ".join([f"pgstead cannot start the handover on {machine}", *failures])
         self.slower_since = "" if self._is_usable else trial.get("refused", lacks)
         if self._is_usable and self._rest:
             self.slower_since = f"{machine} cannot pause the pooler of {', '.join(self._rest)}"
@@ -362,15 +369,29 @@ def _places(balancers: Mapping[str, LoadBalancer], poolers: Collection[str]) -> 
 
 
 def _ask(
-    scope: PatroniScope, machine: str, request: Mapping[str, Any], timeout: float = 20.0
+    scope: PatroniScope,
+    machine: str,
+    request: Mapping[str, Any],
+    timeout: float = 20.0,
+    *,
+    failed: Callable[[str], None] = lambda _: None,
 ) -> Mapping[str, Any]:
-    """The answer of the program on that machine; empty if there is none."""
+    """The answer of the program on that machine. If there is none, `failed` gets the reason."""
+    folder = scope.folders.get(machine)
+    if not folder:
+        return {}
     try:
-        if folder := scope.folders.get(machine):
-            argv = as_user("postgres", [path(HANDOVER), json.dumps(request)])
-            return dict(json.loads(folder.reach().run(argv, timeout=timeout).stdout))
+        argv = as_user("postgres", [path(HANDOVER), json.dumps(request)])
+        done = folder.reach().run(argv, timeout=timeout)
+        with suppress(ValueError):
+            return dict(json.loads(done.stdout))
+        reason = (
+            "it is missing; `pgstead up` installs it" if done.code == _NOT_FOUND else done.reason(1)
+        )
     except Interrupted:
         raise
-    except (PgsteadError, ValueError):
-        pass
+    except PgsteadError as error:
+        reason = error.message
+    debug_log.note(f"the handover's program on {machine} gave no answer: {reason}")
+    failed(redact(reason))
     return {}

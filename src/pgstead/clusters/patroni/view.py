@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from pgstead import debug_log
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.postgres.collations import COLLATIONS_TAG
 from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus, PatroniClient
@@ -38,7 +38,7 @@ def _first_answer(scope: PatroniScope, question: Callable[[PatroniClient], T]) -
     """All members know the same, so one answer is enough."""
 
     def ask_member(member: PatroniMember) -> T | None:
-        with suppress(ClientError):
+        with debug_log.suppressed(ClientError, f"{member.name} gives no view of the cluster"):
             return question(api(member))
         return None
 
@@ -61,7 +61,7 @@ def serving_leader(scope: PatroniScope, *, but: str = "") -> str | None:
     """The member that says itself that it leads, which it does only once it is promoted."""
 
     def leads(member: PatroniMember) -> str | None:
-        with suppress(ClientError):
+        with debug_log.suppressed(ClientError, f"{member.name} does not say whether it leads"):
             return member.name if api(member).has_taken_over() else None
         return None
 
@@ -132,10 +132,9 @@ def _count(dynamic: Mapping[str, Any]) -> int:
 
 def _answer(member: PatroniMember) -> Answer:
     client = api(member)
-    try:
+    with debug_log.suppressed(ClientError, f"{member.name} counts as not serving"):
         return Answer(client.status(), client.ready())
-    except ClientError:
-        return Answer(None, False)
+    return Answer(None, False)
 
 
 def _node(seen: ClusterMember, answer: Answer | None, *, is_known: bool = True) -> Node:

@@ -10,6 +10,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
+from pgstead import debug_log
 from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.clients.postgres import (
     STATEMENT_SECONDS,
@@ -124,31 +125,32 @@ def session(url: SourceUrl, host: str = "", *, database: str = "") -> Iterator[P
     login = Login(hosts, url.port, url.user, "", "", database or url.database)
     pooled = ClientError(f"the source {poolers.REASON}", hint=poolers.HINT)
     with pem_file(url.ca) as ca:
-        try:
-            connection = BoundedConnection.connect(
-                host=login.host,
-                port=url.port,
-                user=url.user,
-                password=url.password,
-                dbname=login.database,
-                sslmode=url.sslmode,
-                sslrootcert=ca if url.ca else "/nonexistent",
-                target_session_attrs="any" if host else "read-write",
-                client_encoding=PINNED["client_encoding"],  # PGCLIENTENCODING overrides options
-                connect_timeout=CONNECT_SECONDS,
-                application_name="pgstead",
-                options=pgoptions(statement_timeout=f"{STATEMENT_SECONDS}s"),
-                autocommit=True,
-            )
-        except psycopg.Error as error:
-            said = redact(" ".join(str(error).split()))
-            if poolers.has_refused(said):
-                raise pooled from None
-            if may_show_password({"user": url.user, "dbname": url.database}):
-                raise ClientError(f"the source: {UNQUOTED}") from None
-            raise ClientError(
-                f"cannot log in to the source {url}: {said}", hint=_hint(said)
-            ) from None
+        with debug_log.call("log in to the source"):
+            try:
+                connection = BoundedConnection.connect(
+                    host=login.host,
+                    port=url.port,
+                    user=url.user,
+                    password=url.password,
+                    dbname=login.database,
+                    sslmode=url.sslmode,
+                    sslrootcert=ca if url.ca else "/nonexistent",
+                    target_session_attrs="any" if host else "read-write",
+                    client_encoding=PINNED["client_encoding"],  # PGCLIENTENCODING overrides options
+                    connect_timeout=CONNECT_SECONDS,
+                    application_name="pgstead",
+                    options=pgoptions(statement_timeout=f"{STATEMENT_SECONDS}s"),
+                    autocommit=True,
+                )
+            except psycopg.Error as error:
+                said = redact(" ".join(str(error).split()))
+                if poolers.has_refused(said):
+                    raise pooled from None
+                if may_show_password({"user": url.user, "dbname": url.database}):
+                    raise ClientError(f"the source: {UNQUOTED}") from None
+                raise ClientError(
+                    f"cannot log in to the source {url}: {said}", hint=_hint(said)
+                ) from None
         with closing(connection):
             server = PostgresClient(connection, login)
             if not server.last_value(pin_newer(server.version // 10_000) + poolers.IS_DIRECT):

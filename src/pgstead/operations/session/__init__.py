@@ -13,7 +13,7 @@ from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from pgstead import deadline, redaction, spec
+from pgstead import deadline, debug_log, redaction, spec
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.groups import Groups, group
 from pgstead.clusters.postgres import spared
@@ -53,6 +53,7 @@ from pgstead.operations.session.holds import Holds
 from pgstead.operations.session.ownership import Ownership
 from pgstead.operations.session.providers import observe, real_providers
 from pgstead.operations.session.warnings import stack_warnings
+from pgstead.operations.state import applied_files
 from pgstead.operations.state.location import Machines, open_stack_state
 from pgstead.platforms.base import HasHosts, SharesAddresses
 from pgstead.sentinel import service
@@ -380,6 +381,12 @@ class Session:
         return Ownership(self)
 
     @property
+    def earlier_file(self) -> str:
+        """The warning that a later stack file has been applied, or nothing."""
+        applied = self.journal.entry(applied_files.ENTRY)
+        return applied_files.early_warning(applied, self.stack, self.keys)
+
+    @property
     def warnings(self) -> tuple[str, ...]:
         """All warnings about the stack file, the state and unfinished work."""
         return (*stack_warnings(self), *self._added_warnings, *filter(None, self.tried.values()))
@@ -538,6 +545,7 @@ def open_session(
     locked, `Refused` while unfinished work blocks the command or its record cannot be read, and
     `PlatformError` if something broken cannot be repaired.
     """
+    debug_log.note(f"{debug_log.STACK_FILE}{file.absolute()}")
     stack = spec.load(file)
     if name is not None:
         stack = replace(stack, name=name)
@@ -553,6 +561,8 @@ def open_session(
         session = Session(file, stack, state, held, sharing=sharing)
         session.command = command or ""
         closing.enter_context(session.closing)
+        if earlier_file := session.earlier_file:
+            applied_files.announce(earlier_file)
         if rules.refuses_copy or (sharing and sharing.is_stored):
             session.ownership.must_be_original()
             session.ownership.remember_home()

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from pgstead.clusters.postgres import spared
 from pgstead.operations import former_names
-from pgstead.operations.state import applied_files
 
 if TYPE_CHECKING:
     from pgstead.operations.session import Session
@@ -19,6 +18,8 @@ def stack_warnings(session: Session) -> Iterator[str]:
     from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
 
     has_placeholders = session.stand_ins and session.stand_ins.reason
+    if earlier_file := session.earlier_file:
+        yield earlier_file
     for damage in session.brought_back:
         yield f"repaired what a killed drill had left broken: {damage}"
     if session.held is None:
@@ -41,8 +42,6 @@ def stack_warnings(session: Session) -> Iterator[str]:
 def _shared_state_warnings(session: Session) -> Iterator[str]:
     if session.sharing is None or not session.state.recorded():
         return
-    applied = session.journal.entry(applied_files.ENTRY)
-    yield from applied_files.warnings(applied, session.stack, session.materials)
     if session.stack.state.shared is False:
         yield "`up` removes the state from the machines: only this folder will have it"
     elif not session.sharing.stores:

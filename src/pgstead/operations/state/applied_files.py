@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
+from functools import cache
 from typing import TYPE_CHECKING
 
+from pgstead import debug_log
+from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.lock import this_process
+from pgstead.errors import StateError
 
 if TYPE_CHECKING:
-    from pgstead.engine.secrets.materials import StoredMaterials
+    from pgstead.engine.secrets.keys import KeyPlace
     from pgstead.operations.journal import Entry
     from pgstead.spec import Stack
 
@@ -34,3 +40,19 @@ def warnings(entry: Entry, stack: Stack, materials: StoredMaterials) -> Iterator
             f"this stack file is an earlier one: another was applied by {known[-1]['by']};"
             " unless you mean to go back, get the latest one first"
         )
+
+
+def early_warning(entry: Entry, stack: Stack, keys: KeyPlace | None) -> str:
+    """That warning or nothing, without a platform: the hosts of such a file may be gone."""
+    with debug_log.suppressed(StateError, "the stack file was not compared to the applied ones"):
+        known = entry.read()
+        if isinstance(known, list) and len(known) > 1:
+            materials = StoredMaterials(Vault(entry.state, keys), allocate=lambda *_: {})
+            return "".join(warnings(entry, stack, materials))
+    return ""
+
+
+@cache
+def announce(warning: str) -> None:
+    """Once in each process, and at once: whatever fails later may fail because of the file."""
+    logging.getLogger("pgstead").warning("%s", warning)

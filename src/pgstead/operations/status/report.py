@@ -33,6 +33,7 @@ from pgstead.operations.journal import Unreadable
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 from pgstead.operations.session import Session, state_is_silent
 from pgstead.operations.status import sentinel_events
+from pgstead.operations.status.earlier_file import for_earlier_file
 from pgstead.operations.status.members import AWAY, HOST_IS_LATE, MAINTENANCE, STOPPED
 from pgstead.operations.status.problems import (
     alike,
@@ -61,7 +62,9 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     session.use_running()
     groups = session.groups
     look_once = partial(_status, session, groups, earlier, conditions=conditions)
-    return deadline.in_time(look_once, partial(state_is_silent, session.file))
+    return deadline.in_time(
+        lambda: for_earlier_file(look_once(), session), partial(state_is_silent, session.file)
+    )
 
 
 def _status(

@@ -260,6 +260,7 @@ class MachineReach:
         follow: bool = False,
         lines: int = 100,
         since: float | None = None,
+        until: float | None = None,
     ) -> Iterator[str]:
         unit = self.places.service(service)
-        return self.host.logs(unit, follow=follow, lines=lines, since=since)
+        return self.host.logs(unit, follow=follow, lines=lines, since=since, until=until)

@@ -9,6 +9,7 @@ from typing import Any
 
 import libvirt
 
+from pgstead import debug_log
 from pgstead.agent.common.urls import parse_url
 from pgstead.agent.common.wait import ask_all
 from pgstead.errors import PlatformError, Unreachable
@@ -51,7 +52,8 @@ class Host:
                 raise self._failed
             if self._opened is None or not _alive(self._opened):
                 try:
-                    self._opened = opened(self)
+                    with debug_log.call(f"libvirt on {self.name}: connect"):
+                        self._opened = opened(self)
                 except HostDown as error:
                     self._failed = error
                     raise

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import libvirt
 
+from pgstead import debug_log
 from pgstead.errors import PlatformError
 
 APPARMOR = (
@@ -45,10 +46,11 @@ def quiet() -> None:
 @contextmanager
 def explained(what: str, host: str) -> Iterator[None]:
     """Turn libvirt's errors into a `PlatformError`: `<what> on <host>: <why>`."""
-    try:
-        yield
-    except libvirt.libvirtError as error:
-        raise translated(error, what, host) from None
+    with debug_log.call(f"libvirt on {host}: {what}"):
+        try:
+            yield
+        except libvirt.libvirtError as error:
+            raise translated(error, what, host) from None
 
 
 def translated(error: libvirt.libvirtError, what: str, host: str) -> PlatformError:

@@ -12,6 +12,8 @@ from keystoneauth1.session import TCPKeepAliveAdapter
 from openstack.exceptions import ConfigException
 from urllib3.util.retry import Retry
 
+from pgstead import debug_log
+from pgstead.agent.common.urls import safe_url
 from pgstead.engine.apply import WORKERS
 from pgstead.platforms.openstack.errors import CREDENTIALS, CloudDown, explained, quiet
 from pgstead.spec.nearest import suggestion
@@ -111,9 +113,20 @@ class Cloud:
             self.requests += 1
 
 
+class _LoggedAdapter(TCPKeepAliveAdapter):
+    def send(
+        self, request: requests.PreparedRequest, *arguments: Any, **options: Any
+    ) -> requests.Response:
+        with debug_log.call(f"{request.method} {safe_url(request.url or '')}") as call:
+            response = super().send(request, *arguments, **options)
+            request_id = response.headers.get("x-openstack-request-id", "")
+            call.outcome = f"status {response.status_code} {request_id}"
+        return response
+
+
 def _adapter() -> TCPKeepAliveAdapter:
     """Connections are kept open, one for each change that runs side by side with others."""
-    return TCPKeepAliveAdapter(max_retries=_patience(), pool_maxsize=WORKERS)
+    return _LoggedAdapter(max_retries=_patience(), pool_maxsize=WORKERS)
 
 
 class Patience(Retry):

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from keystoneauth1 import exceptions as identity
 from openstack import exceptions as sdk
 
+from pgstead import debug_log
 from pgstead.errors import PlatformError, Unreachable
 
 CREDENTIALS = (
@@ -67,12 +68,14 @@ def quiet() -> None:
 @contextmanager
 def explained(what: str) -> Iterator[None]:
     """Turn the cloud's errors into a `PlatformError`: `<what>: <why>`."""
-    try:
-        yield
-    except sdk.SDKException as error:
-        raise translated(error, what) from None
-    except identity.ClientException as error:
-        raise _of_identity(error, what) from None
+    with debug_log.call(what) as call:
+        call.outcome = None  # each request is recorded by itself, without the cloud's reason
+        try:
+            yield
+        except sdk.SDKException as error:
+            raise translated(error, what) from None
+        except identity.ClientException as error:
+            raise _of_identity(error, what) from None
 
 
 def translated(error: sdk.SDKException, what: str) -> PlatformError:
