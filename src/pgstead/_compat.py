@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Self, cast
@@ -15,11 +15,21 @@ from typing import TYPE_CHECKING, Annotated, Self, cast
 from pydantic import AfterValidator
 
 from pgstead.agent.backups.server import Failure
-from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.facts import Facts, MachineFacts
+from pgstead.agent.health.finding import Finding, as_finding
+from pgstead.agent.health.rules import findings
+from pgstead.agent.health.verdicts import STOPPED
 from pgstead.clusters import plan_checks
-from pgstead.clusters.backups import calls
+from pgstead.clusters.backups import calls, catalog
+from pgstead.clusters.condition import Condition
+from pgstead.clusters.postgres.checks import Answers
+from pgstead.clusters.servers import StackView
 from pgstead.errors import StateError
 from pgstead.modules.backups.pgbackrest import access
+from pgstead.operations.results import MemberStatus
+from pgstead.operations.status.facts import with_insides
+from pgstead.operations.status.members import NO_DISK
+from pgstead.operations.status.survey import limits_of
 from pgstead.sentinel import service
 from pgstead.spec import cluster as clusters
 from pgstead.spec import models
@@ -152,3 +162,31 @@ def call_backups(session: StackView, machine: str, *words: str, seconds: float =
     verb, *more = words
     request = {"kind": more[0]} if verb == "backup" else {}
     return json.dumps(calls.ask(session, machine, verb, timeout=seconds, server=None, **request))
+
+
+NO_QUORUM = "etcd has no quorum, so there is no failover"
+
+
+def alike(
+    members: Iterable[MemberStatus], troubles: Callable[[MemberStatus, Condition], Iterable[str]]
+) -> Iterable[Finding]:
+    """The findings about disks, memory and servers; only once for machines that share a disk."""
+    affected: dict[Finding, list[str]] = {}
+    for member in members:
+        if member.condition and member.state not in (STOPPED, NO_DISK):
+            for trouble in troubles(member, member.condition):
+                affected.setdefault(as_finding(trouble), []).append(member.machine)
+    return (trouble.on(*machines) for trouble, machines in affected.items())
+
+
+def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> list[Finding]:
+    """The problems and notices of the servers that gave these `answers`, and of the poolers."""
+    members = tuple(members)
+    machines = tuple(MachineFacts(member.machine) for member in members)
+    return findings(with_insides(Facts(machines, file=str(file)), members, answers))
+
+
+def backups_condition(session: StackView) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
+    """How the backups are, a sentence for each target and repository, and what is wrong."""
+    sentences, backups, of_etcd = catalog.read_condition(session)
+    return sentences, (*findings(Facts(backups=backups), limits_of(session)), *of_etcd)

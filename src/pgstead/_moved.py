@@ -270,8 +270,8 @@ NAMES = {
     "operations.addresses": {"operations.session.addresses": "settle"},
     "operations.backup": {
         "clusters.backups.catalog": "MANY LATE LONGEST Verified Backups targets everything servers"
-        " look glance condition",
-        "_compat": "call=call_backups",
+        " look glance",
+        "_compat": "call=call_backups condition=backups_condition",
         "clusters.servers": "Target=Servers every_server leading login_to",
         "operations.backups.take": "T R POINTS only_target backup backups verify restore_point"
         " points",
@@ -321,9 +321,10 @@ NAMES = {
         "operations.session.ownership": "WHOSE=COPY_HINT",
     },
     "operations.status": {
-        "operations.status.members": "PRIMARY SILENT SHUT_OUT STOPPED MAINTENANCE NO_WRITES"
-        " NO_SPACE NO_DISK Clusters",
-        "operations.status.problems": "NO_QUORUM WHOLE alike checked",
+        "operations.status.members": "PRIMARY SILENT SHUT_OUT STOPPED MAINTENANCE NO_DISK Clusters",
+        "_compat": "NO_QUORUM alike checked",
+        "agent.health.rules": "WHOLE",
+        "agent.health.verdicts": "NO_SPACE NO_WRITES",
         "operations.status.report": "SHOWN_EVENTS",
         "operations.status.survey": "Seen",
         "operations.status.waits": "SERVING BETWEEN_LOOKS",

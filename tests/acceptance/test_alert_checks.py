@@ -16,6 +16,7 @@ from pgstead.agent.alerts.machine_checks import CHECKED
 from pgstead.agent.daemon.main import load_agent
 from pgstead.agent.health import checks, problems
 from pgstead.agent.health.problems import Filling
+from pgstead.agent.health.reports import report_of
 from pgstead.alerts import service
 from pgstead.clusters.groups import group
 from pgstead.modules.agent.alerts import checks_settings
@@ -276,7 +277,9 @@ def test_clients_that_wait_at_the_pooler(cluster: Cluster, monkeypatch: pytest.M
     own = cluster.session.local_platform.reach(cluster.leader).read(SETTINGS)
     settings = checks_settings(cluster.session.machine(cluster.leader), cluster.session.machines)
     AgentChecks(load_agent(json.loads(own or "")), settings).look()
-    assert list(CHECKED.pop(cluster.leader)) == [f"{balancer.name} checks pooler queue"]
+    assert list(report_of(CHECKED.pop(cluster.leader))["problems"]) == [
+        f"{balancer.name} checks pooler queue"
+    ]
     first.close()
     waits.result(30)
 

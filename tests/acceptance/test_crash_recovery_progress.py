@@ -12,6 +12,8 @@ import pytest
 
 from pgstead.agent.alerts import services_task
 from pgstead.agent.alerts.machine_checks import with_cause
+from pgstead.agent.health.facts import NO_ANSWER, Facts, MachineFacts
+from pgstead.agent.health.rules import findings
 from pgstead.reach.work import read_crash_recovery
 from pgstead.waiting import wait
 from support.backup_server import backup_server
@@ -50,5 +52,6 @@ def test_a_recovery_in_single_user_mode_is_seen_until_it_has_ended(
         assert said.startswith("replaying WAL, 0 B of ")
         assert recovery() == ""
     monkeypatch.setattr(services_task, "crash_recovery", lambda _: said)
-    (alert,) = with_cause("db", "stopped", services_task.causes_of(Mock(), "db", {}, "db"))
+    cause = services_task.causes_of(Mock(), "db", {}, "db")
+    (alert,) = findings(Facts((with_cause(MachineFacts("db", answer=NO_ANSWER), cause),)))
     assert str(alert).startswith(f"db: crash recovery ({said}); it starts by itself")

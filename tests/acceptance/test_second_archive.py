@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts.machine_checks import backup_findings, by_subject
+from pgstead.agent.alerts.machine_checks import backup_findings
+from pgstead.agent.health.reports import report_of
 from pgstead.agent.metrics.exporter import of_backups
 from pgstead.clusters.backups.calls import Failed
 from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS
@@ -91,9 +92,8 @@ def alerts(server: BackupServer) -> dict[str, str]:
         backup_limits(Backup()),
     )
     agent: Any = SimpleNamespace(member=SimpleNamespace(cluster="main"))
-    return by_subject(
-        backup_findings(agent, {"program": program, "limits": limits, "second": limits})
-    )
+    problems = backup_findings(agent, {"program": program, "limits": limits, "second": limits})
+    return dict(report_of(problems)["problems"])
 
 
 @contextmanager

@@ -87,7 +87,7 @@ def found_by_agent(stack: Stack, machine: str) -> str:
     with closing(agent.etcd()) as etcd:
         alerts = SiteAlerts(agent, {**settings, "backups": None}, etcd)
         assert not alerts._read()
-        alerts.follows = "standby_cluster" in alerts._json("config")
+        alerts.follows = "standby_cluster" in alerts.stored("config")
         found = alerts._as_leader()
     assert found is not None
     return " ".join(found["problems"].values())

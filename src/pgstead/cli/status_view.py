@@ -14,6 +14,7 @@ from rich.text import Text
 
 from pgstead.agent.common.units import format_size
 from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.rules import FAST_FAILOVER
 from pgstead.agent.services.states import ServiceState
 from pgstead.clusters.condition import Condition
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
@@ -86,7 +87,8 @@ def _agents(status: Status) -> Iterator[Text]:
     running = [one for one in status.members if one.agent and one.agent.running]
     if running:
         yield Text(f"agents run on {', '.join(one.machine for one in running)}", style="dim")
-    for sentence in status.fast_failover:
+    is_noted = any(notice.check == FAST_FAILOVER for notice in status.notices)
+    for sentence in () if is_noted else status.fast_failover:
         yield Text(sentence, style="yellow" if isinstance(sentence, Finding) else "dim")
 
 
@@ -164,6 +166,7 @@ def _finding(finding: Finding) -> dict[str, Any]:
     return {
         "check": finding.check,
         "machine": finding.machine or None,
+        "host": finding.host or None,
         "severity": finding.severity.value,
         "text": finding.text,
         "hint": finding.hint or None,

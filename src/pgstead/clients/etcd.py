@@ -119,7 +119,7 @@ class EtcdClient:
                 return health
             again = Health.parse(server.ask("GET", "/health"))  # it may be healthy by now
         except Unreachable as error:
-            return Health(False, error.message)
+            return Health(False, error.message, answered=False)
         return again if again.ok else Health(False, OUT_OF_SPACE, no_space=True)
 
     def version(self) -> str:

@@ -21,6 +21,7 @@ class Health:
     ok: bool
     reason: str = ""
     no_space: bool = False
+    answered: bool = True
 
     @property
     def serves(self) -> bool:

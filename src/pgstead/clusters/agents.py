@@ -9,8 +9,17 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, HELD_KEYS, HOLD_KEY, PRESENCE_KEYS
+from pgstead.agent.daemon.keys import (
+    AGENT_KEYS,
+    EVENT_KEYS,
+    FINDING_KEYS,
+    HELD_KEYS,
+    HOLD_KEY,
+    PRESENCE_KEYS,
+)
 from pgstead.agent.failover.observation import takeover_problems
+from pgstead.agent.health.facts import Reported
+from pgstead.agent.health.reports import aged_findings
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.clusters.patroni.outside_etcd import as_patroni
@@ -60,12 +69,13 @@ class AgentEvent:
 class Reports:
     """What etcd has of a cluster's agents: those that run, by machine, and events.
 
-    No command holds the machines that are `unheld`.
+    No command holds the machines that are `unheld`. `reported` is what they have found.
     """
 
     running: Mapping[str, AgentStatus]
     events: tuple[AgentEvent, ...]
     unheld: frozenset[str] = frozenset()
+    reported: tuple[Reported, ...] = ()
 
 
 def tasks_of(machine: Machine) -> tuple[str, ...]:
@@ -117,13 +127,16 @@ def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
         return None
     running: dict[str, AgentStatus] = {}
     events: list[AgentEvent] = []
+    reported: list[Reported] = []
     for machine, member in scope.members.items():
         if (presence := keys.get(PRESENCE_KEYS + member.name)) is not None:
             running[machine] = status_from(presence)
+            with suppress(ValueError, TypeError, AttributeError):
+                reported += aged_findings(json.loads(keys.get(FINDING_KEYS + member.name, "{}")))
         events += events_from(keys.get(EVENT_KEYS + member.name, ""), machine)
     held = " ".join(keys[key] for key in keys if key.startswith(HELD_KEYS)).split()
     unheld = frozenset(() if HOLD_KEY in keys else scope.members).difference(held)
-    return Reports(running, tuple(events), unheld)
+    return Reports(running, tuple(events), unheld, tuple(reported))
 
 
 def status_from(presence: str) -> AgentStatus:

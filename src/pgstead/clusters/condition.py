@@ -88,6 +88,9 @@ class Condition:
     def troubles(self, *, healthy: bool) -> Iterator[Finding]:
         """The machine's problems, in words; `healthy` tells whether its server serves."""
         yield from shortages(self.disks, self.memory)
+        yield from self.logged_problems(healthy=healthy)
+
+    def logged_problems(self, *, healthy: bool) -> Iterator[Finding]:
         crashes = [line for line in self.log if line.level == "PANIC"]
         ends = [line for line in self.log if line.ends_server]
         if crashes:

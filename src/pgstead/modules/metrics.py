@@ -10,6 +10,7 @@ import json
 from dataclasses import replace
 
 from pgstead.agent.backups.repository_names import SECOND
+from pgstead.agent.health.reports import FINDINGS_NOTE
 from pgstead.machine import (
     Directory,
     OnChange,
@@ -24,7 +25,7 @@ from pgstead.membership import NUMBERS_PORT
 from pgstead.modules.backups.pgbackrest import NOTES, Server, folder_for, passfile
 from pgstead.modules.base import Context
 from pgstead.modules.parts.programs import installed_program
-from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
+from pgstead.modules.parts.scripts import AGENT_NOTES, FOLDER, call, folders, python, script
 from pgstead.modules.parts.software import reloaded_file
 
 SERVICE = "metrics"
@@ -53,6 +54,8 @@ def monitoring_software(context: Context, server: Server, address: str, clients:
         "port": NUMBERS_PORT,
         "command": call(SERVICE, "--serve"),
     }
+    if not context.unreachable:
+        settings["findings"] = path(f"{AGENT_NOTES}/{FINDINGS_NOTE}")
     if context.backups and context.backups.settings.second:
         settings["second_notes"] = path(folder_for(SECOND, NOTES))
     text = json.dumps(settings, indent=1) + "\n"

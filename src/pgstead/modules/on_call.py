@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 
 from pgstead.agent.backups.repository_names import SECOND
+from pgstead.agent.common.user_data import WHOLE_ONLY
 from pgstead.agent.on_call.cards import (
     BALANCER,
     CARD_FILE,
@@ -28,6 +29,7 @@ from pgstead.membership import (
     administrator,
 )
 from pgstead.modules.agent import software as agents
+from pgstead.modules.agent.alerts import host_names
 from pgstead.modules.backups import pgbackrest
 from pgstead.modules.base import Context
 from pgstead.modules.checks import Built, etcd_access
@@ -39,7 +41,7 @@ from pgstead.modules.postgres_server import installation as standalone
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.render import render
 from pgstead.spec import Stack
-from pgstead.spec.hosts import HostsPlatform
+from pgstead.spec.backup import backup_limits
 
 _PLATFORMS = ("hosts", "libvirt", "openstack")
 """Elsewhere, pgstead itself is at hand."""
@@ -62,8 +64,10 @@ def on_call_software(
     prefix = unit_prefix(stack.name, machine.name) if context.facts.shares_host else ""
     secrets = tuple(_secrets(machine, machines))
     peers = [peer for one in machines if (peer := _peer(one))]
-    known = stack.platform.hosts if isinstance(stack.platform, HostsPlatform) else {}
-    hosts = {host.address: name for name, host in known.items()}
+    hosts, member = host_names(stack, context, machines), machine.membership
+    settings = member.settings if isinstance(member, PatroniMember) else {}
+    synchronous = bool(settings.get("synchronous_mode"))
+    repositories = stack.backup.of_each_repository() if stack.backup else {}
     card = Card(
         stack.name,
         own,
@@ -72,13 +76,14 @@ def on_call_software(
         folders=[path(one.path) for one in machine.software.directories if one.data],
         programs=dict(_programs(machine, built.variables, context)),
         files={name: path(one) for name, one in _files(machine, secrets)},
-        strict=isinstance(member := machine.membership, PatroniMember)
-        and bool(member.settings.get("synchronous_mode"))
-        and bool(member.settings.get("synchronous_mode_strict")),
+        strict=synchronous and bool(settings.get("synchronous_mode_strict")),
+        synchronous=synchronous,
+        target=member.scope if isinstance(member, PatroniMember) else machine.name,
+        backup_limits={name: backup_limits(backup) for name, backup in repositories.items()},
         hosts={
-            one.name: hosts[place]
-            for one in (peers if hosts else ())
-            if (place := context.facts.dns_name(one.address) or one.address) in hosts
+            peer.name: hosts[each.name]
+            for each in machines
+            if each.name in hosts and (peer := _peer(each))
         },
         virtual_ips={
             one.name: one.membership.virtual_ip
@@ -90,11 +95,12 @@ def on_call_software(
     command = render(
         "pgstead.agent", "on_call/pgstead-host.sh.j2", folder=CARDS, program=PROGRAM_FILE
     )
+    never = _HAS_TIMELINE if own.kind == POSTGRES else WHOLE_ONLY
     files = (
         *secrets,
         File(f"{folder}/{CARD_FILE}", json.dumps(asdict(card), indent=1) + "\n", mode=0o644),
         *installed_program(
-            context, f"{folder}/{PROGRAM_FILE}", "on_call/main.py", alone=True, never=_HAS_TIMELINE
+            context, f"{folder}/{PROGRAM_FILE}", "on_call/main.py", alone=True, never=never
         ),
         File(COMMAND, command, mode=0o755),
     )

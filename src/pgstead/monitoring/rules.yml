@@ -167,6 +167,18 @@ groups:
           summary: "{{ $labels.stack }} is paused: no failover will happen"
           description: "`patronictl resume` ends the pause."
 
+      - alert: ProblemFound
+        # What the agents find inside the servers, and backups that are late: no metric shows those.
+        expr: |
+          max by (stack, subject) (
+            pgstead_finding{severity="problem", subject=~"[^ ]+ (checks( .*)?|backups(-second)? (late|stalled|unchecked))"}
+          ) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.stack }} has a problem: {{ $labels.subject }}"
+          description: "`pgstead status` says what it is, and what to do."
+
       # -- etcd
       - alert: EtcdUnreachable
         expr: max by (stack) (patroni_failsafe_mode_is_active) == 1

@@ -9,12 +9,13 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pgstead.agent.alerts.succession import takeover_problem
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.failover.cluster import FOLLOWS
 from pgstead.agent.failover.decision import TOO_FEW_STANDBYS
 from pgstead.agent.health.checks import COLLATIONS, UNSEEN_COLLATIONS, sorts_differently
-from pgstead.agent.health.finding import AGENT_CHECK, NOTICE, Finding
+from pgstead.agent.health.facts import AgentReport, Cause, Facts, MachineFacts, Reported
+from pgstead.agent.health.finding import DISK, NOTICE, WARNING, Finding
+from pgstead.agent.health.rules import findings
 from pgstead.agent.services.states import FAILED, next_step
 from pgstead.clusters import agents, services
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
@@ -54,12 +55,14 @@ GUARD_OFFER = (
 class Seen:
     """The agents that `up` has set up, by machine, and their events, the oldest first.
 
-    Of the machines that are `unheld`, etcd shows that no command works on them.
+    Of the machines that are `unheld`, etcd shows that no command works on them. `reported`
+    is what the agents have found.
     """
 
     agents: Mapping[str, AgentStatus] = field(default_factory=dict)
     events: tuple[AgentEvent, ...] = ()
     unheld: frozenset[str] = frozenset()
+    reported: tuple[Reported, ...] = ()
 
     def missing(self, among: Collection[str]) -> list[str]:
         """Those of these machines whose agent does not run."""
@@ -75,6 +78,7 @@ def look(session: Session) -> Seen:
     found: dict[str, AgentStatus] = {}
     events: list[AgentEvent] = []
     unheld: set[str] = set()
+    reported: list[Reported] = []
     for scope in groups.patroni.values():
         if names := [name for name in scope.members if has_agent(recorded, name)]:
             said = agents.reports(agents.etcd_of(groups, scope), scope)
@@ -82,6 +86,7 @@ def look(session: Session) -> Seen:
             unknown = AgentStatus(None, reason="etcd does not answer")
             found |= {name: said.running.get(name, absent) if said else unknown for name in names}
             events += said.events if said else ()
+            reported += said.reported if said else ()
             unheld.update(said.unheld if said and _may_fail_over(session) else ())
     for name in groups.standalone:
         if has_agent(recorded, name):
@@ -91,7 +96,8 @@ def look(session: Session) -> Seen:
                 if found[name].running is not None:
                     own = session.platform.reach(name).read(f"{NOTES}/events")
                     events += agents.events_from(own or "", name)
-    return Seen(found, tuple(sorted(events, key=lambda one: one.at)), frozenset(unheld))
+    events.sort(key=lambda event: event.at)
+    return Seen(found, tuple(events), frozenset(unheld), tuple(reported))
 
 
 def _standalone(session: Session, known: Recorded) -> AgentStatus:
@@ -155,6 +161,10 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
         members=tuple(replace(one, agent=seen.agents.get(one.machine)) for one in status.members),
         problems=(*status.problems, *problems),
         lasting=(*status.lasting, *problems),
+        notices=(
+            *status.notices,
+            *_warnings(session, seen, status, is_whole=status.whole and not problems),
+        ),
         agent_events=seen.events[-last:],
         fast_failover=tuple(_readiness(session, seen, status)) if healthy and real else (),
     )
@@ -163,20 +173,39 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
 def _problems(
     session: Session, seen: Seen, machines: Collection[str], down: Mapping[str, services.Down]
 ) -> Iterator[Finding]:
-    for name in seen.missing(machines):
-        text = "its agent does not run, or cannot report"
-        hint = (
-            f"`pgstead up {session.file}` starts it, and"
-            f" `pgstead logs {session.file} {name} {AGENT}` shows why"
-        )
-        if failed := [one for one in down.get(name, ()) if one.state == FAILED]:
-            text, hint = f"its {failed[0]}", next_step(failed, session.file, name)
-        yield Finding(text, AGENT_CHECK, hint).on(name)
-    for name, one in seen.agents.items():
-        for task, error in one.errors.items() if name in machines else ():
-            yield Finding(f"the agent's task {task} fails: {error}", AGENT_CHECK).on(name)
-        if one.takeover_problems:  # on a member that is down, they may be the cause
-            yield takeover_problem(name, one.takeover_problems)
+    reports = []
+    for name, agent in seen.agents.items():
+        # On a member that is down, what keeps it from taking over may be the cause.
+        report = AgentReport(takeover_problems=agent.takeover_problems)
+        if name in machines:
+            failed = [service for service in down.get(name, ()) if service.state == FAILED]
+            cause = (
+                Cause(f"its {failed[0]}", hint=next_step(failed, session.file, name))
+                if failed
+                else None
+            )
+            report = replace(
+                report, runs=agent.running is not False, errors=agent.errors, cause=cause
+            )
+        reports.append(MachineFacts(name, agent=report))
+    yield from findings(Facts(tuple(reports), file=str(session.file)))
+
+
+def _warnings(session: Session, seen: Seen, status: Status, *, is_whole: bool) -> list[Finding]:
+    """What only the agents know: how fast a disk fills, and whether they could fail over."""
+    subjects = {subject for each in status.findings for subject in (each.subject, *each.covers)}
+    growth = (
+        report
+        for report in seen.reported
+        if (report.finding.check, report.finding.severity) == (DISK, WARNING)
+        if subjects.isdisjoint((report.finding.subject, report.finding.subject.rpartition(" ")[0]))
+    )
+    unready = (
+        MachineFacts(name, agent=AgentReport(unready=agent.reason))
+        for name, agent in seen.agents.items()
+        if FAILOVER in agent.tasks and not agent.fast_failover and is_whole and not status.follows
+    )
+    return findings(Facts(tuple(unready), reported=tuple(growth), file=str(session.file)))
 
 
 def _unseen_collations(session: Session, seen: Seen, status: Status) -> Iterator[Finding]:

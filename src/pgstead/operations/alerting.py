@@ -21,17 +21,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.alerts.news import LEADERLESS, told_events
+from pgstead.agent.alerts.news import told_events
 from pgstead.agent.alerts.notifier import Teller, Turn
-from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
+from pgstead.agent.alerts.succession import ask_awaited, read_view
 from pgstead.agent.common.process import log_line
 from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.failover.proof import roster_from
+from pgstead.agent.health.clusters import waiting_problems
+from pgstead.agent.health.facts import NOT_ASKED, Facts, MachineFacts, Unknown
 from pgstead.agent.health.finding import (
+    BACKUPS,
     CRASH,
     DISK,
     DOWN,
+    LEADERLESS,
     LOST,
     MEMORY,
     NOTICE,
@@ -40,20 +44,18 @@ from pgstead.agent.health.finding import (
     stored_finding,
 )
 from pgstead.agent.health.problems import (
-    NO_SERVER,
     Filling,
-    lost_slot,
     rollback_problem,
 )
+from pgstead.agent.health.rules import WHOLE, findings
 from pgstead.agent.health.sites import replaced_on
 from pgstead.agent.patroni import lost_slots
 from pgstead.agent.timeline.archive import ARCHIVE
 from pgstead.agent.timeline.problems import archive_problem
-from pgstead.alerts import limits, service
+from pgstead.alerts import service
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import senders
-from pgstead.clusters.condition import Condition
-from pgstead.clusters.groups import EtcdCluster, Groups, group, never
+from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, never
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import site_links
@@ -68,10 +70,10 @@ from pgstead.modules.agent.alerts import watched_by
 from pgstead.modules.agent.software import NOTES, has_checks
 from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
 from pgstead.operations.alerts import notes_of, recipient
-from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import open_session
 from pgstead.operations.status import look
-from pgstead.operations.status.problems import WHOLE, alike, checked
+from pgstead.operations.status.facts import with_insides
+from pgstead.operations.status.survey import limits_of
 from pgstead.platforms.base import Platform
 from pgstead.redaction import redact
 from pgstead.sentinel.store import Store
@@ -111,7 +113,7 @@ that was down."""
 
 
 def watch(view: Looking, teller: Teller, agents: Agents | None = None) -> None:
-    """Look and tell for ever, except what the `agents` tell. Nothing that goes wrong ends it."""
+    """Check the stack in a loop, and send the alerts that the `agents` do not send."""
     log(f"watching {teller.stack}")
     teller.record = partial(archive_problem, str(Path(teller.file).with_name(ARCHIVE)))
     conditions = Conditions(view, teller.lasting)
@@ -126,9 +128,12 @@ def watch(view: Looking, teller: Teller, agents: Agents | None = None) -> None:
 def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agents | None) -> None:
     problems = of_members(view)
     groups = group(view.machines)
-    down = {LEADERLESS, WHOLE, *groups.standalone} & {problem.subject for problem in problems}
+    down = any(
+        problem.check == LEADERLESS or problem.subject in (WHOLE, *groups.standalone)
+        for problem in problems
+    )
     leads = bool(groups.patroni or groups.standalone) and not down
-    problems += conditions.latest() if teller.recipient.listens else ()
+    problems += conditions.latest()
     if agents is not None and agents.send(view, teller):
         told = {subject for subject, known in teller.notes.known.items() if known.told}
         teller.tell(agents.left_over(view, problems, told))
@@ -192,7 +197,8 @@ class Agents:
             for problem in problems
             if problem.subject in told or not self._agents_see(view, problem)
         ]
-        down = {problem.machine for problem in problems if problem.check == DOWN}
+        outages = (problem for problem in problems if problem.check == DOWN)
+        down = {name for problem in outages for name in (problem.machine, *problem.covers)}
         clusters = [tuple(one.members) for one in self.groups.patroni.values()]
         for machines in (*clusters, *((one,) for one in self.groups.standalone)):
             if down.issuperset(machines) and all(_is_lost(view, one) for one in machines):
@@ -245,8 +251,6 @@ def of_members(view: StackView) -> tuple[Finding, ...]:
     """Problems that the members tell of."""
     groups = _groups(view)
     seen = look(view, groups, conditions=False)
-    if groups.patroni and seen.patroni is None:
-        return (*seen.problems, Finding(NO_SERVER, LEADERLESS))
     if view.platform.kind == "local" and seen.has(LEADERLESS):
         return (*seen.problems, *waiting_problems(tuple(_awaited(view, groups)), view.file))
     return seen.problems
@@ -271,28 +275,54 @@ def of_conditions(
     seen = look(view, groups)
     readers, running = readers or Readers(), [one.machine for one in seen.members if one.healthy]
     answers = readers.again(readers.read(groups, never), groups, never, running)
-    shared, now = view.platform.kind == "local", time.monotonic()
-    warned: dict[tuple[str, str], list[Finding]] = {}
-
-    def warnings(one: MemberStatus, found: Condition) -> Iterator[Finding]:
-        for disk in found.disks:
-            key = ("" if shared else one.machine, disk.mount)
-            if key not in warned:
-                warned[key] = list(filling.warnings(key, disk, now))
-            yield from warned[key]
-
+    facts = with_insides(seen.facts, seen.members, answers)
+    shared = view.platform.kind == "local"
+    facts = replace(
+        facts,
+        machines=tuple(_with_growth(facts.machines, filling, shared=shared)),
+        clusters=tuple(
+            replace(cluster, lost_slots=_lost_slots(groups.patroni[cluster.name]))
+            for cluster in facts.clusters
+        ),
+    )
+    quick = _of_members_only(seen.facts)
     return (
-        *alike(seen.members, lambda one, found: found.troubles(healthy=one.healthy)),
-        *alike(seen.members, warnings),
-        *seen.overdue,
+        *(
+            each
+            for each in findings(facts, limits_of(view))
+            if each.severity is not NOTICE and each not in quick
+        ),
         *seen.expiring,
         *site_links.look(groups, seen.patroni, view.file)[1],
-        *(one for one in checked(seen.members, answers, view.file) if one.severity is not NOTICE),
-        *limits.running_out(view.machines, view.file),
-        *limits.uncopied(groups, answers, view.file),
-        *_lost_slots(groups),
         *_ways_back(view, groups),
     )
+
+
+def _of_members_only(facts: Facts) -> list[Finding]:
+    """What `of_members` finds too, and more often."""
+    machines = (
+        replace(machine, disks=NOT_ASKED, memory=NOT_ASKED, space=NOT_ASKED, logged=())
+        for machine in facts.machines
+    )
+    reported = (report for report in facts.reported if report.finding.check != BACKUPS)
+    return findings(replace(facts, machines=tuple(machines), backups=(), reported=tuple(reported)))
+
+
+def _with_growth(
+    machines: Sequence[MachineFacts], filling: Filling, *, shared: bool
+) -> Iterator[MachineFacts]:
+    """Add when the disks will be full. On one computer, the machines have `shared` disks."""
+    now = time.monotonic()
+    left: dict[tuple[str, str], float | None] = {}
+    for machine in machines:
+        full_in = {}
+        for disk in () if isinstance(machine.disks, Unknown) else machine.disks:
+            key = ("" if shared else machine.name, disk.mount)
+            if key not in left:
+                left[key] = filling.full_in(key, disk, now)
+            if (seconds := left[key]) is not None:
+                full_in[disk.mount] = seconds
+        yield replace(machine, full_in=full_in)
 
 
 def _ways_back(view: StackView, groups: Groups) -> Iterator[Finding]:
@@ -305,11 +335,10 @@ def _ways_back(view: StackView, groups: Groups) -> Iterator[Finding]:
                 yield rollback_problem(seen.way.old, seen.ended, scope.name)
 
 
-def _lost_slots(groups: Groups) -> Iterator[Finding]:
-    for scope in groups.patroni.values():
-        if slots.possible(scope.first.settings):
-            for name, reason in lost_slots.noted(patroni_view.config(scope) or {}).items():
-                yield lost_slot(scope.name, name, reason)
+def _lost_slots(scope: PatroniScope) -> dict[str, str]:
+    if not slots.possible(scope.first.settings):
+        return {}
+    return dict(lost_slots.noted(patroni_view.config(scope) or {}))
 
 
 def _groups(view: StackView) -> Groups:

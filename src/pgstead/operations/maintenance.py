@@ -352,9 +352,8 @@ def _note_end(session: Session, host: str) -> None:
 
 
 def _tell_agents(session: Session) -> None:
-    """A host in maintenance causes no alert."""
-    if session.stack.alerts is not None:
-        note_maintenance(session, list(session.resting))
+    """A host in maintenance causes no alert, and no problem in the timeline."""
+    note_maintenance(session, list(session.resting))
 
 
 def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:

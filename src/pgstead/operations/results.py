@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
+from typing import Any
 
-from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.health.finding import NOTICE, Finding, as_finding
+from pgstead.agent.health.facts import MachineFacts
+from pgstead.agent.health.finding import LEADERLESS, NOTICE, Finding, as_finding
 from pgstead.agent.services.states import ServiceState
 from pgstead.clients.pgbouncer import Pools
 from pgstead.clusters.agents import AgentEvent, AgentStatus
@@ -30,7 +32,7 @@ class MemberStatus:
     `primaries` is the number of servers to which a load balancer sends writes, if it tells.
     `agent` is None for a machine without one, and `pools` for one without a pooler that answers.
     `host` is empty where machines have none. `services_down` explain a member that is not healthy.
-    `is_silent` tells that its server or its pooler did not answer.
+    `is_silent` tells that its server or its pooler did not answer. `facts` are its answers.
     """
 
     machine: str
@@ -51,6 +53,7 @@ class MemberStatus:
     host: str = ""
     services_down: tuple[ServiceState, ...] = ()
     is_silent: bool = False
+    facts: MachineFacts | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,8 @@ class Status:
     each cluster whose agents have that task. `notices` are the findings that are no problems.
     `sites` are the one that it follows, or those that follow it. `imports` are sentences about
     an import that goes well. `awaited` are the members without which no standby is promoted.
-    `virtual_ips` are the addresses that load balancers share.
+    `virtual_ips` are the addresses that load balancers share. `facts` are what was judged, as JSON
+    for a bug report; their form may change.
     """
 
     name: str
@@ -90,6 +94,7 @@ class Status:
     imports: tuple[str, ...] = ()
     awaited: tuple[str, ...] = ()
     virtual_ips: tuple[VirtualIp, ...] = ()
+    facts: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         notices = tuple(as_finding(notice, NOTICE) for notice in self.notices)

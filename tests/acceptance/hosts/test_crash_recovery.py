@@ -43,7 +43,7 @@ def test_crash_recovery_is_shown_and_left_alone(lab: Lab, stack: Stack) -> None:
         eventually(lambda: state() == "crash recovery", 180)
         problems = "\n".join(stack.status()["problems"])
         assert f"{leader}: crash recovery (replaying WAL" in problems
-        words = f"PostgreSQL of {leader} is in crash recovery (replaying WAL"
+        words = f"{leader}: crash recovery (replaying WAL"
         assert words in host.run("pgstead-host", code=1).stdout
         eventually(lambda: words in other.run("pgstead-host", code=1).stdout, 120)
         assert "crash recovery" in stack.run("rebuild", leader, "--yes", code=1).stderr

@@ -34,8 +34,8 @@ def test_changed_files_and_a_stopped_service_are_repaired(lab: Lab, stack: Stack
     host, unit = lab.hosts["db2"], f"pgstead_{stack.name}_load-balancer-2_haproxy.service"
     host.run("systemctl", "stop", unit)
     output = host.ssh(COMMAND, code=1).stdout
+    assert output.partition("Problems")[2].count("load-balancer-2") == 1
     assert "load-balancer-2: haproxy is stopped" in output
-    assert "load-balancer-2 takes no connections" in output
     assert set(stack.plan()) == {"machine.load-balancer-2", "machine.load-balancer-3"}
     progress = stack.run("up", "--yes").stderr
     assert "check that HAProxy of load-balancer-3 runs with its new files" in progress

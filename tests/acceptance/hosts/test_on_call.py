@@ -25,7 +25,7 @@ def test_the_command_shows_the_cluster_and_runs_its_tools(lab: Lab, stack: Stack
         done = host.ssh(COMMAND, code=None)
         problems = done.stdout.partition("\nProblems\n")[2].splitlines()
         assert done.returncode == bool(problems), done
-        return None if any("% full" not in line for line in problems) else done.stdout
+        return None if any("is filling up" not in line for line in problems) else done.stdout
 
     output = wait(
         healthy, deadline=60, what="no problem", error=lambda: host.ssh(COMMAND, code=None).stdout

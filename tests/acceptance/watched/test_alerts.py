@@ -20,6 +20,7 @@ from pgstead.agent.daemon.main import load_agent
 from pgstead.agent.daemon.tasks import Agent
 from pgstead.agent.health import problems
 from pgstead.agent.health.finding import about
+from pgstead.agent.health.verdicts import verdict
 from pgstead.alerts.senders import ClusterSender
 from pgstead.clusters.agents import etcd_of
 from pgstead.clusters.groups import group
@@ -138,8 +139,8 @@ def an_agent_sees_the_cluster_and_is_asked_through_etcd(
         groups, machines = group(session.machines), {one["machine"] for one in settings["machines"]}
         assert machines == {one.name for one in session.blueprint.machines}
         probed = probe_machines(agent.member, settings)
-        assert {name: one.wrong for name, one in probed.items()} == dict.fromkeys(machines, "")
-        assert [name for name, one in probed.items() if one.leads] == [cluster.leader()]
+        assert {name for name, machine in probed.items() if verdict(machine).healthy} == machines
+        assert [name for name, each in probed.items() if each.patroni.leads] == [cluster.leader()]
         certificates: dict[str, Any] = {}
         with monkeypatch.context() as strict:
             strict.setattr(problems, "ETCD_SHARE", 0.0)
@@ -233,9 +234,10 @@ def problems_are_told_once_and_when_they_are_over(
         wait(lambda: told_of(notes, leader), deadline=180, what="the other sentinel")
         assert not json.loads(notes.read_text())["sent"]
         agent, settings = task_of(cluster, session, "postgres-1", hook)
-        wrong = {name: one.wrong for name, one in probe_machines(agent.member, settings).items()}
-        assert (wrong[leader], wrong["etcd-1"]) == ("does not answer", "")
-        assert wrong["load-balancer-1"] == "0 servers take writes"
+        probed = probe_machines(agent.member, settings)
+        states = {name: verdict(machine).state for name, machine in probed.items()}
+        assert (states[leader], states["etcd-1"]) == ("does not answer", "healthy")
+        assert states["load-balancer-1"] == "0 servers take writes"
     assert not unsent(cluster)
     assert told(desk).count("no PostgreSQL server of the cluster answers (since") == 1
     assert [one["alert"] for one in hook.posted] == ["problem"]

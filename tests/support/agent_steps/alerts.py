@@ -42,12 +42,11 @@ def lost_hosts_are_told_once(lab: Lab, cluster: Stack, hook: Hook) -> None:
             interval=(1, 1),
         )
 
-    lost = [f"{one}-{number}: does not answer" for one in ("postgres", "etcd", "load-balancer")]
+    lost = f"{old}, etcd-{number}, load-balancer-{number}: host db{number} does not answer"
     first.power_off()
     arrives("event", f"deposed the leader {old}")
     hook.called.clear()
-    for words in lost:
-        arrives("problem", words)
+    arrives("problem", lost)
     wait(lambda: bool(hook.called), deadline=120, what="a heartbeat", interval=(1, 1))
     second = lab.hosts[f"db{cluster.leader()[-1]}"]
     second.power_off()
@@ -56,7 +55,7 @@ def lost_hosts_are_told_once(lab: Lab, cluster: Stack, hook: Hook) -> None:
         host.power_on()
     arrives("over", "etcd has no quorum")
     cluster.becomes_whole(400)
-    for words in (*lost, "etcd has no quorum"):
+    for words in (lost, f"etcd-{number}", "etcd has no quorum"):
         assert count("problem", words) == 1, hook.posted
     assert count("over", "etcd has no quorum") == 1, hook.posted
     assert count("event", f"deposed the leader {old}") == 1, hook.posted

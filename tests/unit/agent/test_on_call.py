@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
+import time
 import zlib
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +16,15 @@ import pytest
 
 from pgstead import agent
 from pgstead.agent.backups.server import Failure
+from pgstead.agent.backups.survey import Survey
+from pgstead.agent.backups.timelines import Stanza, TakenBackup
+from pgstead.agent.health.facts import BalancerAnswer
+from pgstead.agent.health.limits import A_DAY, USUAL_BACKUPS
 from pgstead.agent.on_call import tools
-from pgstead.agent.on_call.cards import CARDS, COMMAND, Card, Peer, is_on_call, load_cards
+from pgstead.agent.on_call.cards import CARDS, COMMAND, Card, is_on_call, load_cards
 from pgstead.agent.on_call.main import USAGE, parse, programs_here
 from pgstead.agent.on_call.probes import EtcdState
-from pgstead.agent.on_call.status import backups_section, balancer_section, members_section
+from pgstead.agent.on_call.status import backups_section, balancer_state, members_section
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
@@ -112,7 +118,8 @@ def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool
         complete = user_data._archive(machine, ("data",))
         assert COMMAND in complete.paths
         text = whole_user_data(machine, Access(), data_ids=("data",), archive=complete)
-        assert data.text == text or name == "postgres-1"
+        plain = whole_user_data(machine, Access(), data_ids=("data",))
+        assert data.text in (plain, text) or name == "postgres-1"
 
 
 def test_the_program_runs_without_its_comments_too(tmp_path: Path) -> None:
@@ -132,7 +139,12 @@ def leader(*standbys: tuple[str, str]) -> dict[str, Any]:
     }
 
 
-STANDBY = {"role": "replica", "state": "running", "xlog": {"replayed_location": 6952}}
+STANDBY = {
+    "role": "replica",
+    "state": "running",
+    "replication_state": "streaming",
+    "xlog": {"replayed_location": 6952},
+}
 BOTH = (("postgres-2", "quorum"), ("postgres-3", "async"))
 
 
@@ -149,15 +161,21 @@ def test_members_show_their_roles_and_lag(cards: dict[str, Card]) -> None:
 @pytest.mark.parametrize(
     ("answers", "problem"),
     [
-        ([OSError("timed out"), STANDBY, STANDBY], "no member that answers is the leader"),
+        ([OSError("timed out"), STANDBY, STANDBY], "Patroni has no leader"),
         (
             [OSError("timed out"), STANDBY | {"watchdog_failed": True}, STANDBY],
-            "is the leader: the watchdog does not work on postgres-2",
+            "no leader: the watchdog does not work on postgres-2",
         ),
-        ([{"role": "primary", "state": "stopped"}, STANDBY, STANDBY], "postgres-1 does not run"),
+        (
+            [{"role": "primary", "state": "stopped"}, STANDBY, STANDBY],
+            "postgres-1: stopped",
+        ),
         ([leader(), leader(), STANDBY], "several members take writes: postgres-1, postgres-2"),
-        ([leader(BOTH[1]), STANDBY, STANDBY], "no standby confirms writes"),
-        ([leader(BOTH[0]), STANDBY, STANDBY], "postgres-3 does not stream"),
+        ([leader(BOTH[1]), STANDBY, STANDBY], "there is no synchronous standby"),
+        (
+            [leader(BOTH[0]), STANDBY, STANDBY | {"replication_state": None}],
+            "postgres-3: running (it does not stream)",
+        ),
         ([leader(*BOTH) | {"pause": True}, STANDBY, STANDBY], "Patroni is paused"),
     ],
 )
@@ -170,16 +188,46 @@ def test_a_load_balancer_without_a_leader_is_a_problem() -> None:
         {"pxname": "primary", "svname": name, "status": "DOWN", "scur": "0"}
         for name in ("postgres-1", "BACKEND")
     ]
-    found = balancer_section(Peer("lb", "load balancer", "", "fd00::1", 5000), rows)
-    assert found.problems == ["lb has no server for writes"]
+    assert balancer_state(rows) == ("writes to no server (0 open)", BalancerAnswer(0))
 
 
-def test_only_the_leader_minds_wal_that_waits() -> None:
-    stanza = {"taken": [{"label": "F", "end": 0}]}
-    survey = {"stanza": stanza, "waiting": 7, "waiting_seconds": 900}
-    survey |= {"error": "", "holes": [], "failed": {}, "check": {}}
-    assert "7 WAL files are not archived" in backups_section(survey, leads=True).problems[0]
-    assert backups_section(survey, leads=False).problems == []
+def stanza(age: float, *, damaged: bool = False) -> Stanza:
+    end = time.time() - age
+    return Stanza("1", (TakenBackup("F", "full", end - 9, end, 9, 9, 1, 9, 1, damaged),))
+
+
+@pytest.mark.parametrize(
+    ("change", "check", "on_a_standby"),
+    [
+        ({"waiting": 7, "waiting_seconds": 900}, "archive", False),
+        ({"dropped": True}, "hole", False),
+        ({"schedule_idle": A_DAY}, "schedule", False),
+        ({"backup_idle": A_DAY}, "stalled", False),
+        ({"stanza": stanza(90 * A_DAY)}, "late", True),
+        ({"stanza": stanza(60, damaged=True)}, "damaged", True),
+        ({"check": {"ok": True, "at": 1, "said": ""}}, "unchecked", True),
+        ({"failed": {"said": "no space", "at": 1}}, "failed", True),
+    ],
+)
+def test_backups_have_the_problems_that_the_alerts_send(
+    change: dict[str, Any], check: str, *, on_a_standby: bool
+) -> None:
+    """A standby has no schedule, and keeps WAL until the leader has archived it."""
+    good = Survey(0, 0, False, 0, 0, {"ok": True, "at": time.time(), "said": ""}, stanza=stanza(60))
+    assert backups_section(asdict(good), leads=True).problems == []
+    survey = asdict(replace(good, **change))
+    assert [problem.key for problem in backups_section(survey, leads=True).problems] == [
+        f"backups {check}"
+    ]
+    assert bool(backups_section(survey, leads=False).problems) is on_a_standby
+
+
+def test_a_card_has_the_limits_of_the_stacks_backups() -> None:
+    built = machines(stack_of(HOSTS, backup={"repository": {"folder": "/b"}, "incremental": "1h"}))
+    (card,) = (
+        file for file in built["postgres-1"].software.files if file.path.endswith("card.json")
+    )
+    assert json.loads(card.content)["backup_limits"] == {"first": USUAL_BACKUPS | {"every": 3600}}
 
 
 @pytest.mark.parametrize("quorum", [True, False])
@@ -240,7 +288,8 @@ def hang():
     open({str(disk)!r}).read()
 status.STATUS_SECONDS = 3
 status._looks = lambda _: [("Disks", hang), ("etcd", lambda: status.Section([("leader",)]))]
-os._exit(print(status.show_status([types.SimpleNamespace(stack="shop")]), flush=True) or 0)
+card = types.SimpleNamespace(stack="shop", backup_limits={{}})
+os._exit(print(status.show_status([card]), flush=True) or 0)
 """
     try:
         words = [sys.executable, "-c", script]

@@ -234,7 +234,9 @@ def test_many_databases_are_visited_in_turn(
     monkeypatch: pytest.MonkeyPatch, invalid: list[str], looks: int
 ) -> None:
     clock = SimpleNamespace(now=1000.0)
-    monkeypatch.setattr(queries, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr(
+        queries, "time", SimpleNamespace(monotonic=lambda: clock.now, time=lambda: clock.now)
+    )
     names = [f"d{one:02}" for one in range(40)]
     server = facts(databases=[*map(database, names), database("locked", locked=True)])
     visited: list[str] = []
@@ -263,8 +265,23 @@ def test_many_databases_are_visited_in_turn(
         clock.now += 60
         contents = reader.facts(opener)["contents"]
         assert visited[1] in invalid
-        assert len(visited) <= 6
     assert [name for name, one in contents.items() if one is None] == ["locked"]
+    visited.clear()
+    clock.now += 3600
+    reader.facts(opener)
+    assert len(visited) == 6, "those that it knows are visited a few at a time"
+
+    # Another reader has no time for all, and borrows what the first has seen.
+    server |= {"visited": reader.visited(), "now": clock.now + 60}
+    server["visited"]["d39"] = (clock.now, {"indexes": ["repaired since"], "sequences": []})
+    visited.clear()
+    borrowed = ServerReader().facts(opener)
+    assert ("d39" in visited, borrowed["contents"]["d39"]["indexes"]) == (
+        True,
+        ["i"] * ("d39" in invalid),
+    )
+    assert [name for name, seen in borrowed["contents"].items() if seen is None] == ["locked"]
+    assert borrowed["ages"].keys() == set(names) - set(visited) != set()
 
 
 @pytest.mark.parametrize(

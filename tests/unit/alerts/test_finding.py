@@ -5,11 +5,11 @@ from importlib import import_module
 
 import pytest
 
-from pgstead.agent.alerts.machine_checks import with_cause
-from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem
 from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.health.backups import backup_finding
 from pgstead.agent.health.checks import checks_failed, sorts_differently
+from pgstead.agent.health.clusters import leaderless_problem
+from pgstead.agent.health.facts import NO_ANSWER, Facts, MachineFacts
 from pgstead.agent.health.finding import NOTICE, Finding, stored_finding
 from pgstead.agent.health.problems import (
     IS_PAUSED,
@@ -18,10 +18,11 @@ from pgstead.agent.health.problems import (
     lost_slot,
     rollback_problem,
 )
+from pgstead.agent.health.rules import findings, takeover_problem
 from pgstead.operations.results import Status
 
 OF_A_PLACE = {
-    "db": with_cause("db", "does not answer", {})[0],
+    "db": findings(Facts((MachineFacts("db", answer=NO_ANSWER),)))[0],
     "db backups": backup_finding("db", FIRST, "cannot be listed"),
     "db backups-second late": backup_finding("db", SECOND, "the last one is old", "late"),
     "db disk /srv/my data filling": disk_warning(Disk("/srv/my data", 100, 5), "fills").on("db"),

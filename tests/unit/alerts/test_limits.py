@@ -1,25 +1,17 @@
-"""What runs out: disks and etcd's space; and slots that no standby has."""
+"""When a disk will be full."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 import pytest
 
 from pgstead.agent.common.units import rough_span
-from pgstead.agent.health.finding import about
 from pgstead.agent.health.limits import AN_HOUR
 from pgstead.agent.health.problems import Filling
-from pgstead.alerts.limits import running_out, uncopied
-from pgstead.clients.http import Answer, Https
 from pgstead.clusters.condition import Disk
-from pgstead.clusters.groups import group
-from pgstead.machine import Machine, Software
-from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient
 
 GB = 2**30
-TLS = TlsClient("ca", "certificate", "key")
 
 
 def told(filling: Filling, free: Sequence[float], every: float = 600.0) -> list[str]:
@@ -67,38 +59,5 @@ def test_a_disk_that_is_nearly_full_is_told_of_at_once() -> None:
     assert words == "the disk at /srv is filling up: 9 GB of 100 GB are free"
 
 
-def machines() -> tuple[Machine, ...]:
-    etcd = EtcdMember("shop", "etcd-1", "127.9.0.1", TLS)
-    member = PatroniMember("shop", "/", "db", "127.9.0.2", TLS, {}, PostgresAccess(()))
-    return (
-        Machine("etcd-1", "etcd-1", etcd.address, Software(), etcd),
-        Machine("db", "db", member.address, Software(), member),
-        Machine("other", "other", member.address, Software(), replace(member, name="other")),
-    )
-
-
-def test_the_space_of_etcd_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
-    page = "etcd_mvcc_db_total_size_in_bytes 9e8\netcd_server_quota_backend_bytes 1e9\n"
-    monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 200, page))
-    (found,) = running_out(machines(), "shop.yaml")
-    assert about(found) == "etcd-1 space"
-    assert found.startswith("etcd-1: etcd uses 858 MB of 954 MB")
-
-
-def test_a_slot_that_no_standby_has_is_told_of() -> None:
-    def having(*names: str, standby: bool) -> dict[str, object]:
-        return {"standby": standby, "slots": [{"name": one, "logical": True} for one in names]}
-
-    answers = {
-        "db": having("pgstead_own", "copied", "read", standby=False),
-        "other": having("copied", "old", standby=True),
-    }
-    found = uncopied(group(machines()), answers, "shop.yaml")
-    assert [about(one) for one in found] == ["slot read"]
-
-
-def test_machines_that_are_away_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That they are away is told elsewhere."""
-    monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 503, "no"))
-    assert running_out(machines(), "shop.yaml") == ()
+def test_a_long_time_is_told_in_days() -> None:
     assert rough_span(90 * AN_HOUR) == "4 days"

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any
 
 import pytest
 
 from pgstead.agent.failover.cluster import FOLLOWS, ClusterState, Member, Mode, Sync
+from pgstead.agent.health.backups import backup_problems
+from pgstead.agent.health.limits import USUAL_BACKUPS
 from pgstead.agent.health.sites import follower_problems, source_problems
 from pgstead.clients.patroni import ClusterMember, ClusterView
-from pgstead.clusters.backups.catalog import Backups, _wrong
+from pgstead.clusters.backups.catalog import Backups
 from pgstead.sentinel.election import promotion_obstacle
-from pgstead.spec.backup import Backup
 
 MB = 2**20
 
@@ -70,7 +71,7 @@ def test_a_standby_leader_serves_with_and_without_its_source(state: str) -> None
 
 def test_only_waiting_wal_is_a_problem_of_a_followers_backups() -> None:
     found = Backups("dr", (), 12, hole=True, failed="it was demoted", behind=True, follows=True)
-    assert dict(_wrong(found, Backup())).keys() == {"archive"}
+    assert dict(backup_problems(asdict(found), USUAL_BACKUPS, follows=True)).keys() == {"archive"}
 
 
 def test_the_sentinel_fences_nobody_in_a_cluster_that_follows() -> None:

@@ -6,7 +6,7 @@ import json
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -18,9 +18,10 @@ from pgstead.agent.alerts.delivery import Recipient, Undelivered
 from pgstead.agent.alerts.machine_checks import CHECKED
 from pgstead.agent.alerts.news import Alert
 from pgstead.agent.alerts.notifier import Notes, request_for_test
-from pgstead.agent.alerts.probes import Probed
 from pgstead.agent.daemon import keys
 from pgstead.agent.daemon.etcd import EtcdValue
+from pgstead.agent.health.facts import NO_ANSWER, EtcdAnswer, MachineFacts, PatroniAnswer
+from pgstead.agent.health.finding import stored_finding
 
 HOSTS = (1, 2, 3)
 RECIPIENT = {"webhook": "http://hook.example.org/x", "heartbeat": "http://dog.example.org/x"}
@@ -43,6 +44,7 @@ class World:
     no_webhook: set[int] = field(default_factory=set)
     shut_out: set[int] = field(default_factory=set)
     full: bool = False
+    has_hosts: bool = False
     reports: dict[int, dict[str, Any]] = field(default_factory=dict)
     found: dict[str, Any] = field(default_factory=dict)
     stored: dict[str, EtcdValue] = field(default_factory=dict)
@@ -67,16 +69,23 @@ class World:
         text = value if isinstance(value, str) else json.dumps(value)
         self.stored[key] = EtcdValue(text, self.revision)
 
-    def probe(self, member: Any, _settings: object) -> dict[str, Probed]:
-        found = {}
-        for one in HOSTS:
-            found[f"db-{one}"] = found[f"etcd-{one}"] = Probed()
-            if self.sees(member.host, one):
-                leads = self.stored["leader"].value == f"m{one}" and one not in self.cut
-                found[f"db-{one}"] = Probed("", True, True, leads, self.seen_etcd.get(one, 0))
-                health = Probed("" if self.has_quorum(one) else "unhealthy", True, True)
-                found[f"etcd-{one}"] = Probed(reached=True) if one in self.no_etcd else health
-        return found
+    def probe(self, member: Any, _settings: object) -> dict[str, MachineFacts]:
+        machines = []
+        for number in HOSTS:
+            host, is_reached = (
+                f"h{number}" if self.has_hosts else "",
+                self.sees(member.host, number),
+            )
+            leads = self.stored["leader"].value == f"m{number}" and number not in self.cut
+            role, seen_etcd = "primary" if leads else "replica", self.seen_etcd.get(number, 0)
+            patroni = PatroniAnswer("running", role, streams=not leads, seen_etcd=seen_etcd)
+            etcd = NO_ANSWER if number in self.no_etcd else EtcdAnswer(self.has_quorum(number))
+            for name, kind, answer in (("db", "patroni", patroni), ("etcd", "etcd", etcd)):
+                machine = MachineFacts(f"{name}-{number}", kind, answer, host=host)
+                machines.append(
+                    machine if is_reached else replace(machine, answer=NO_ANSWER, is_reached=False)
+                )
+        return {machine.name: machine for machine in machines}
 
     def boot(self, host: int) -> task.ClusterAlerts:
         def read() -> dict[str, EtcdValue]:
@@ -195,6 +204,29 @@ def test_a_lost_host_is_told_once_and_so_is_its_return(world: World, host: int) 
     assert world.news() == [f"over db-{host}", f"over etcd-{host}"]
 
 
+@pytest.mark.parametrize("host", HOSTS)
+def test_a_lost_host_that_has_a_name_is_one_problem_and_ends_no_earlier_one(
+    world: World, host: int
+) -> None:
+    world.has_hosts, world.no_etcd = True, {host}
+    world.run(100)
+    assert world.news() == [f"problem etcd-{host}"]
+    world.off = {host}
+    world.run(200)
+    assert f"db-{host}, etcd-{host}: host h{host} does not answer (since" in world.sent[0][1].text
+    assert world.news() == [f"problem db-{host}"]
+    world.off, world.no_etcd = set(), set()
+    world.run(300)
+    assert world.news() == [f"over db-{host}", f"over etcd-{host}"]
+
+
+def test_problems_are_noted_without_a_recipient(world: World) -> None:
+    world.recipient, world.agents = {}, {}
+    world.off = {3}
+    world.run(200)
+    assert (world.news(), world.notes.known["db-3"].due) == ([], True)
+
+
 def test_a_member_that_has_only_the_leader_key_is_no_leader_and_its_wait_is_told(
     world: World,
 ) -> None:
@@ -216,8 +248,12 @@ def test_a_member_that_has_only_the_leader_key_is_no_leader_and_its_wait_is_told
 def test_the_alert_of_no_leader_names_members_without_a_watchdog(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def probe(member: Any, settings: object) -> dict[str, Probed]:
-        return world.probe(member, settings) | {"db-2": Probed("", True, watchdog_failed=True)}
+    def probe(member: Any, settings: object) -> dict[str, MachineFacts]:
+        return world.probe(member, settings) | {
+            "db-2": MachineFacts(
+                "db-2", "patroni", PatroniAnswer("running", streams=True, watchdog_failed=True)
+            )
+        }
 
     monkeypatch.setattr(task, "probe_machines", probe)
     world.put("members/m1", {"role": "replica"})
@@ -266,7 +302,9 @@ def test_what_the_checks_of_a_lost_host_found_is_not_repeated(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.found["db-3"] = {"problems": {}}
-    monkeypatch.setitem(CHECKED, "db-3", {"lb checks pooler queue": "lb: clients wait"})
+    monkeypatch.setitem(
+        CHECKED, "db-3", [stored_finding("lb checks pooler queue", "lb: clients wait")]
+    )
     world.run(100)
     assert world.news() == ["problem lb checks pooler queue"]
     world.off = {3}
@@ -499,8 +537,9 @@ def test_the_heartbeat_comes_once_a_minute_while_there_is_a_leader(
     world.run(600)
     assert len(world.beats) == 10
 
-    def leaderless(*arguments: Any) -> Mapping[str, Probed]:
-        return {name: one._replace(leads=False) for name, one in world.probe(*arguments).items()}
+    def leaderless(*arguments: Any) -> Mapping[str, MachineFacts]:
+        standby = MachineFacts("db-1", "patroni", PatroniAnswer("running", streams=True))
+        return world.probe(*arguments) | {"db-1": standby}
 
     monkeypatch.setattr(task, "probe_machines", leaderless)
     world.run(20)

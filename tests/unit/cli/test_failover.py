@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.agent.backups.timelines import Archived, TakenBackup, Timeline
 from pgstead.agent.daemon.keys import RECOVERY
 from pgstead.agent.failover.succession import awaited_members, nominee
+from pgstead.agent.health.clusters import waiting_problems
 from pgstead.cli.app import app
 from pgstead.clusters.backups.archive_end import Archive, Archives
 from pgstead.clusters.patroni.succession import Succession

@@ -85,6 +85,12 @@ CASES = [
         at="1m",
     ),
     Case(
+        "ProblemFound",
+        {'pgstead_finding{stack="shop",subject="shop backups late",severity="problem"}': "1x99"},
+        {**SHOP, "subject": "shop backups late"},
+        "shop has a problem: shop backups late",
+    ),
+    Case(
         "SeveralLeaders",
         {of("a", "patroni_primary"): "1x99", of("b", "patroni_primary"): "1x99"},
         SHOP,

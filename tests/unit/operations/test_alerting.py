@@ -19,7 +19,7 @@ from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsCli
 from pgstead.operations import alerting, alerts
 from pgstead.operations.alerting import ALONE, ActiveSentinel, Agents, Conditions, View
 from pgstead.operations.results import MemberStatus
-from pgstead.operations.status.survey import Seen
+from pgstead.operations.status.survey import Seen, judged
 from pgstead.sentinel.observation import Dcs
 from pgstead.sentinel.store import Store
 from pgstead.spec import loads
@@ -68,23 +68,14 @@ def view() -> View:
     return View(Watched("shop", Path("shop.yaml"), None, (machine,)), cast("Any", platform))
 
 
-def test_a_cluster_that_is_silent_has_no_leader(
-    view: View, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    seen = Seen((), None, (stored_finding("db", "db: does not answer"),))
-    monkeypatch.setattr(alerting, "look", lambda *_, **__: seen)
-    assert [about(one) for one in alerting.of_members(view)] == ["db", "leader"]
-
-
 def test_a_disk_is_told_of_before_it_is_full(view: View, monkeypatch: pytest.MonkeyPatch) -> None:
-    filling, full = Disk("/srv", 100 * GB, 9 * GB), Disk("/srv", 100 * GB, GB // 2)
-    member = MemberStatus("db", "leader", "running", "127.9.0.1:5432")
-    found: list[list[str]] = []
-    for disk in (filling, full):
-        seen = Seen((replace(member, condition=Condition((disk,))),), None, ())
+    subjects = []
+    for disk in (Disk("/srv", 100 * GB, 9 * GB), Disk("/srv", 100 * GB, GB // 2)):
+        member = MemberStatus("db", "leader", "running", "", condition=Condition((disk,)))
+        seen = judged(Seen((member,), None, ()), view)
         monkeypatch.setattr(alerting, "look", lambda *_, seen=seen: seen)
-        found.append([about(one) for one in alerting.of_conditions(view, Filling())])
-    assert found == [["db disk /srv filling"], ["db disk /srv", "db disk /srv filling"]]
+        subjects.append([about(each) for each in alerting.of_conditions(view, Filling())])
+    assert subjects == [["db disk /srv filling"], ["db disk /srv"]]
 
 
 def test_problems_last_until_a_look_has_ended(view: View, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,7 +99,7 @@ def test_nothing_ends_the_loop(
     monkeypatch.setattr(alerting, "of_members", failing)
     monkeypatch.setattr(alerting, "pause", lambda _: None)
     monkeypatch.setattr(Conditions, "latest", lambda _: ())
-    teller = cast("Teller", SimpleNamespace(stack="shop", lasting=(), tell=None))
+    teller = cast("Teller", SimpleNamespace(stack="shop", lasting=(), tell=None, file="notes"))
     with pytest.raises(KeyboardInterrupt):
         alerting.watch(lambda: view, teller)
     said = capsys.readouterr().err

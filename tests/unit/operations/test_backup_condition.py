@@ -1,25 +1,30 @@
 """What `status` and alerts say of backups."""
 
 import time
-from dataclasses import replace
+from collections.abc import Iterator
+from dataclasses import asdict, replace
 from typing import Any
 
 import pytest
 
 from pgstead.agent.backups.damaged_pages import DamagedFile
+from pgstead.agent.health.backups import backup_problems
 from pgstead.clusters.backups.catalog import (
     Backups,
     NotChecked,
     Verified,
     _in_words,
-    _wrong,
     restorable,
 )
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
-from pgstead.spec.backup import Backup
+from pgstead.spec.backup import Backup, backup_limits
 
 FAILED = """ERROR: [041]: unable to load info file
        HINT: has a stanza-create been performed?"""
+
+
+def _wrong(backups: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
+    return backup_problems(asdict(backups), backup_limits(settings))
 
 
 def taken(days_ago: float) -> TakenBackup:

@@ -5,6 +5,8 @@ from typing import cast
 
 import pytest
 
+from pgstead.agent.health.facts import Listing, MachineFacts
+from pgstead.agent.health.verdicts import NO_WRITES, SILENT
 from pgstead.cli import status_view
 from pgstead.clients.patroni import ClusterView, NodeStatus, PatroniClient
 from pgstead.clusters import condition
@@ -17,8 +19,8 @@ from pgstead.operations import status as module
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import survey, waits
-from pgstead.operations.status.members import NO_WRITES, SILENT, _patroni
-from pgstead.operations.status.problems import writes_are_waiting
+from pgstead.operations.status.facts import writes_are_waiting
+from pgstead.operations.status.members import _patroni
 from pgstead.operations.up import up
 from pgstead.platforms.base import Power
 from pgstead.platforms.memory import MemoryPlatform
@@ -111,6 +113,7 @@ def test_a_disk_that_alerts_warn_of_is_a_notice_and_fails_nothing(
         {
             "check": "disk",
             "machine": "postgres-1",
+            "host": None,
             "severity": "warning",
             "text": text,
             "hint": None,
@@ -216,7 +219,7 @@ def test_without_a_streaming_standby_writes_wait_unless_another_confirms_them(
     file.write_text(STACK.replace("members: 2", "members: 3, synchronous: {strict: true}"))
     sender = {"application_name": client, "state": "streaming", "sync_state": sync_state}
     monkeypatch.setattr(
-        "pgstead.operations.status.problems.status_of",
+        "pgstead.operations.status.facts.status_of",
         lambda _: NodeStatus.parse({"replication": [sender]}),
     )
     view = ClusterView.parse(
@@ -224,7 +227,7 @@ def test_without_a_streaming_standby_writes_wait_unless_another_confirms_them(
     )
     members = [MemberStatus("postgres-2", "replica", standby, "", healthy=False)]
     with open_session(file) as session:
-        assert writes_are_waiting(session.machines, view, members) is wait
+        assert writes_are_waiting(session.groups.patroni["told"], view, members) is wait
 
 
 def test_a_machine_that_is_only_in_the_file_is_told_as_such(told: Status, tmp_path: Path) -> None:
@@ -291,7 +294,10 @@ def test_the_members_that_a_cluster_waits_for_are_named_until_it_has_a_leader(
     def asked(machine: Machine, *_: object) -> MemberStatus:
         waits = machine.name == "postgres-1" and not is_promoted
         state = NO_WRITES if waits else "running"
-        return MemberStatus(machine.name, "any", state, "", healthy=not waits)
+        facts = MachineFacts(
+            machine.name, listing=Listing("running", serves=True, awaits_promotion=waits)
+        )
+        return MemberStatus(machine.name, "any", state, "", healthy=not waits, facts=facts)
 
     monkeypatch.setattr(survey, "_patroni_view", lambda machines: ClusterView.parse(listed))
     monkeypatch.setattr(survey, "_etcd_roles", lambda machines: {})

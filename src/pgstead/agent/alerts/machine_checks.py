@@ -1,6 +1,6 @@
 """What an agent finds on its own machine: disks and memory; on a primary, backups and slots.
 
-Findings are JSON. Their `problems` are texts by subject.
+It is published as the reports of `health/reports.py`.
 """
 
 from __future__ import annotations
@@ -10,34 +10,36 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
-from glob import escape, glob
+from dataclasses import replace
 from typing import Any
 
-from pgstead.agent.backups.repository_names import FIRST, SECOND, backups_title
-from pgstead.agent.common.mounts import mount_of
+from pgstead.agent.alerts.probes import described
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.common.process import run_program, time_limited
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
-from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.tasks import Agent
-from pgstead.agent.health.backups import backup_facts, backup_finding, backup_problems
-from pgstead.agent.health.finding import DOWN, NOTICE, Finding, stored_finding
+from pgstead.agent.health.backups import (
+    answered_backups,
+)
+from pgstead.agent.health.facts import Cause, Facts, MachineFacts
+from pgstead.agent.health.finding import Finding
 from pgstead.agent.health.problems import (
-    Disk,
     Filling,
-    Memory,
-    disk_of,
     is_subscribers,
-    shortages,
     slot_findings,
 )
+from pgstead.agent.health.reports import report_of, with_findings
+from pgstead.agent.health.resources import disks_of, free_memory
+from pgstead.agent.health.rules import findings
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
 _SELDOM_SECONDS = 60.0
 
-CHECKED: dict[str, dict[str, str]] = {}
-"""The problems that the task `checks` has found last, by machine and subject."""
+CHECKED: dict[str, list[Finding]] = {}
+"""What the task `checks` has found last, by machine."""
 
 CAUSES: dict[str, dict[str, Any]] = {}
 """Why services on this host are down, as the task `services` has found, by machine."""
@@ -71,67 +73,46 @@ class Seldom:
             self._log(f"a check failed: {type(error).__name__}: {error}")
 
 
-def by_subject(findings: Iterable[Finding]) -> dict[str, str]:
-    """Findings as agents exchange them, without the notices."""
-    return {found.subject: str(found) for found in findings if found.severity is not NOTICE}
-
-
-def problems_in(findings: Mapping[str, Any] | None) -> list[Finding]:
-    found = (findings or {}).get("problems", {})
-    return [stored_finding(subject, text) for subject, text in found.items()]
-
-
 def machine_findings(agent: Agent, settings: Mapping[str, Any], filling: Filling) -> dict[str, Any]:
-    """Its problems, the `slots` that it has, and what it knows of a `rollback`."""
-    name, data = settings["machine"], agent.member.data
-    disks = _disks_of(data)
-    found = list(shortages(disks, _free_memory()))
-    for disk in disks:
-        found += filling.warnings(disk.mount, disk, time.monotonic())
+    """Its report, with the `slots` that it has, and what it knows of a `rollback`."""
+    data, now = agent.member.data, time.monotonic()
+    disks = disks_of(data)
+    left = {disk.mount: filling.full_in(disk.mount, disk, now) for disk in disks}
+    own = next(each for each in settings["machines"] if each["machine"] == settings["machine"])
+    machine = described(
+        own,
+        disks=disks,
+        memory=free_memory(),
+        full_in={mount: seconds for mount, seconds in left.items() if seconds is not None},
+    )
     slots: list[str] = []
     with suppress(OSError):
         slots = sorted(os.listdir(f"{data}/pg_replslot"))
-    rollback = {}
-    if settings["rollback"]:
-        with suppress(OSError, ValueError):
-            said = _answer_of(settings["rollback"], 20)
-            rollback = {key: said[key] for key in ("way", "ended", "large") if key in said}
-    problems = by_subject(finding.on(name) for finding in found)
-    return {"problems": problems, "slots": slots, "rollback": rollback}
+    report = {**report_of(findings(Facts((machine,)))), "slots": slots}
+    if IS_WHOLE:
+        report["rollback"] = _rollback(settings["rollback"])
+    return report
 
 
-def with_checked(findings: Mapping[str, Any] | None, machine: str) -> dict[str, Any] | None:
-    if findings is None:
-        return None
-    return {**findings, "problems": {**findings.get("problems", {}), **CHECKED.get(machine, {})}}
+def _rollback(command: Sequence[str] | None) -> dict[str, Any]:
+    with suppress(OSError, ValueError):
+        said = _answer_of(command, 20) if command else {}
+        return {key: said[key] for key in ("way", "ended", "large") if key in said}
+    return {}
 
 
-def with_cause(machine: str, wrong: str, cause: Mapping[str, Any]) -> list[Finding]:
-    """A machine's problem, if it has one. No probe of a load balancer shows keepalived."""
-    words = "; ".join(filter(None, (cause.get("state", wrong), cause.get("words"))))
-    is_down = wrong or "keepalived" in cause.get("down", ())
-    return [Finding(words, DOWN, key="").on(machine)] if is_down else []
+def with_checked(report: Mapping[str, Any] | None, machine: str) -> dict[str, Any] | None:
+    return None if report is None else with_findings(report, CHECKED.get(machine, ()))
 
 
-def least_free(member: LocalMember) -> int | None:
-    return min((one.free for one in _disks_of(member.data)), default=None)
-
-
-def _disks_of(data: str) -> list[Disk]:
-    """The file systems of the data, the WAL and the tablespaces."""
-    found = {}
-    for folder in (data, f"{data}/pg_wal", *glob(f"{escape(data)}/pg_tblspc/*")):
-        mount = mount_of(folder)
-        with suppress(OSError):
-            found[mount] = disk_of(mount, os.statvfs(folder if os.path.exists(folder) else mount))
-    return list(found.values())
-
-
-def _free_memory() -> Memory | None:
-    with suppress(OSError, KeyError), open("/proc/meminfo", encoding="ascii") as file:
-        said = {name: int(size) * 1024 for name, size, *_ in map(str.split, file)}
-        return Memory(said["MemTotal:"], said["MemAvailable:"])
-    return None
+def with_cause(machine: MachineFacts, cause: Mapping[str, Any]) -> MachineFacts:
+    """Add one of the `CAUSES`. No probe of a load balancer shows keepalived."""
+    if not cause:
+        return machine
+    is_down = "keepalived" in cause.get("down", ())
+    return replace(
+        machine, cause=Cause(cause.get("state", ""), hint=cause["words"], is_down=is_down)
+    )
 
 
 def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -145,37 +126,33 @@ def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any
     except SqlError:
         return None
     slots = [json.loads(one) for (one,) in rows]
-    found = list(backup_findings(agent, settings["backups"]))
+    problems = []
+    if IS_WHOLE:
+        problems += backup_findings(agent, settings["backups"])
     # Also where there is no room for the task `checks`.
-    found += slot_findings(name, slots, least_free(member))
-    logical = [one["name"] for one in slots if one["logical"] and is_subscribers(one["name"])]
-    return {"machine": name, "problems": by_subject(found), "subscribers": logical}
+    free = min((disk.free for disk in disks_of(member.data)), default=None)
+    problems += slot_findings(name, slots, free)
+    logical = [slot["name"] for slot in slots if slot["logical"] and is_subscribers(slot["name"])]
+    return {**report_of(problems), "machine": name, "subscribers": logical}
 
 
 def backup_findings(
     agent: Agent, backups: Mapping[str, Any] | None, *, follows: bool = False
-) -> Iterator[Finding]:
+) -> list[Finding]:
     if backups is None:
-        return
-    target, limits = agent.member.cluster, {"": backups["limits"]}
-    if SECOND in backups:
-        limits = {FIRST: backups["limits"], SECOND: backups[SECOND]}
-    for repository, own in limits.items():
-        name = backups_title(target, repository)
+        return []
+    limits = {FIRST: backups["limits"], SECOND: backups.get(SECOND, {})}
+    facts = []
+    for repository in (FIRST, SECOND) if SECOND in backups else ("",):
         request = json.dumps({"_server": {"repository": repository}})
         try:
             said = _answer_of([sys.executable, "-IS", *backups["program"], "state", request], 120)
         except (OSError, ValueError) as error:
             said = {"error": str(error)}
-        answer = said.get("answer")
-        if why := (answer or said)["error"]:
-            yield backup_finding(
-                target, repository, f"the backups of {name} cannot be listed: {why}"
-            )
-        if answer:
-            facts = backup_facts(answer, own["queue"])
-            for what, words in backup_problems(facts, own, follows=follows):
-                yield backup_finding(target, repository, f"backups of {name}: {words}", what)
+        answer, queue = said.get("answer") or said["error"], limits[repository or FIRST]["queue"]
+        state = answered_backups(agent.member.cluster, repository, answer, queue)
+        facts.append(replace(state, follows=follows))
+    return findings(Facts(backups=tuple(facts)), limits)
 
 
 def _answer_of(command: Sequence[str], seconds: int) -> Any:

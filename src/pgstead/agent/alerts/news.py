@@ -15,15 +15,12 @@ from typing import Any
 from urllib.parse import quote
 
 from pgstead.agent.daemon.keys import TIMELINE_TASK
-from pgstead.agent.health.finding import about
+from pgstead.agent.health.finding import LEADERLESS, NO_QUORUM, SUCCESSION, about, as_finding
 from pgstead.agent.health.limits import A_DAY
 from pgstead.agent.health.problems import IS_PAUSED, NO_STANDBY
 
-LEADERLESS, NO_QUORUM, CUT_OFF = "leader", "quorum", "alone"
-"""What the urgent problems are about. A member is `CUT_OFF` if it reaches too few of the others."""
-
-SUCCESSION = "succession"
-"""The subject of a cluster that waits for members before it promotes one. It is urgent too."""
+CUT_OFF = "alone"
+"""The subject of a member that reaches too few of the others."""
 
 ALERT_DELAY, URGENT_DELAY = 60.0, 15.0
 """Seconds that a problem must last to be told, and must be gone to be over. A member that restarts
@@ -131,7 +128,9 @@ def remembered(
 
     `excused` gives the moment until which a subject's problem was to be expected.
     """
-    seen = {about(one): str(one) for one in problems}
+    problems = tuple(problems)
+    seen = {about(problem): str(problem) for problem in problems}
+    covered = {subject for problem in problems for subject in as_finding(problem).covers}
     found = dict(memory)
     for subject, text in seen.items():
         known = found.get(subject, Known(text, now))
@@ -142,10 +141,10 @@ def remembered(
     for subject, known in memory.items():
         if subject in seen or known.gone or _is_hidden(subject, seen):
             continue
-        if known.due:
-            found[subject] = replace(known, gone=now)
-        else:
+        if not known.due:
             del found[subject]
+        elif subject not in covered and not _is_hidden(subject, covered):
+            found[subject] = replace(known, gone=now)
     return found
 
 
@@ -155,7 +154,8 @@ def _is_hidden(subject: str, seen: Iterable[str]) -> bool:
 
 
 def _alert_delay(subject: str) -> float:
-    is_urgent = subject in (LEADERLESS, NO_QUORUM, CUT_OFF, SUCCESSION)
+    """One of several clusters has its name in front."""
+    is_urgent = subject.split(" ", 1)[-1] in (LEADERLESS, NO_QUORUM, CUT_OFF, SUCCESSION)
     return URGENT_DELAY if is_urgent else ALERT_DELAY
 
 

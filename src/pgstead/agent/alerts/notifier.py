@@ -36,8 +36,9 @@ from pgstead.agent.alerts.news import (
 )
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.process import log_line
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.common.wait import ask_all
-from pgstead.agent.health.finding import Finding, stored_finding
+from pgstead.agent.health.finding import PROBLEM, WARNING, Finding, stored_finding
 from pgstead.agent.health.limits import A_DAY
 
 FIRST_RETRY, LONGEST_RETRY = 10.0, 600.0
@@ -58,7 +59,8 @@ class Notes:
     when that is so, and `tried` when it was last tried. `ended` says when each problem was told to
     be over, and `events` up to when those of each machine were told. `sender` is the machine whose
     turn it is, and `met` are the subjects that were in order once. `test` is the outcome of the
-    last `alerts test`, and `heartbeat` why the last heartbeat was not accepted.
+    last `alerts test`, and `heartbeat` why the last heartbeat was not accepted. The subjects
+    in `warnings` are no more than that; earlier releases could not read it in `Known`.
 
     For Alertmanager, `resolved` are the problems whose end is still sent again, and `missed` says
     why some or all of its servers did not accept the last message.
@@ -77,6 +79,7 @@ class Notes:
     heartbeat: str = ""
     resolved: Mapping[str, Known] = field(default_factory=dict)
     missed: str = ""
+    warnings: list[str] = field(default_factory=list)
 
     @classmethod
     def parse(cls, text: str) -> Notes:
@@ -92,6 +95,15 @@ class Notes:
     @property
     def text(self) -> str:
         return json.dumps(asdict(self)) + "\n"
+
+    @property
+    def lasting(self) -> tuple[Finding, ...]:
+        """The known problems that are not gone."""
+        return tuple(
+            stored_finding(subject, known.text, WARNING if subject in self.warnings else PROBLEM)
+            for subject, known in self.known.items()
+            if not known.gone
+        )
 
     def write(self, file: str | os.PathLike[str]) -> None:
         """Replace the file. Raises `OSError`."""
@@ -176,8 +188,7 @@ class Teller:
     @property
     def lasting(self) -> tuple[Finding, ...]:
         """The problems that were there at the last look."""
-        known = self.notes.known.items()
-        return tuple(stored_finding(subject, one.text) for subject, one in known if not one.gone)
+        return self.notes.lasting
 
     def adopt(self, notes: Notes) -> None:
         """Go on with notes to which others have added; after their failure, wait as they would."""
@@ -240,16 +251,17 @@ class Teller:
 
     def _record_problems(self, memory: Mapping[str, Known], now: float) -> None:
         """Whether or not a receiver accepts the alert."""
-        states = {
-            (subject, known.since, has_ended(subject, known, now))
-            for subject, known in memory.items()
-            if known.due
-        }
-        if states <= self._recorded or self.turn():
-            for subject, _, is_over in sorted(states - self._recorded):
-                key = problem_key(self.stack, self.cluster, subject)
-                self.record(incident_of(key, memory[subject], is_over=is_over))
-            self._recorded = states
+        if IS_WHOLE:
+            states = {
+                (subject, known.since, has_ended(subject, known, now))
+                for subject, known in memory.items()
+                if known.due
+            }
+            if states <= self._recorded or self.turn():
+                for subject, _, is_over in sorted(states - self._recorded):
+                    key = problem_key(self.stack, self.cluster, subject)
+                    self.record(incident_of(key, memory[subject], is_over=is_over))
+                self._recorded = states
 
     def _waits(self, now: float) -> bool:
         return now < self._next <= now + 2 * LONGEST_RETRY

@@ -11,10 +11,10 @@ import http.client
 import json
 import socket
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from pgstead.agent.certificates.presented import (
     Validity,
@@ -23,39 +23,49 @@ from pgstead.agent.certificates.presented import (
     unverifying_context,
 )
 from pgstead.agent.common.wait import in_time
-from pgstead.agent.daemon.keys import LEADING_ROLES
 from pgstead.agent.daemon.member import LocalMember, Tls
+from pgstead.agent.health.facts import (
+    BALANCER,
+    ETCD,
+    NO_ANSWER,
+    NOT_ASKED,
+    PATRONI,
+    BalancerAnswer,
+    Fact,
+    Facts,
+    MachineFacts,
+    Running,
+    Unknown,
+    etcd_answer,
+    patroni_answer,
+    servers_in_use,
+)
 from pgstead.agent.health.finding import Finding
 from pgstead.agent.health.problems import ANY_FILE, etcd_space
+from pgstead.agent.health.rules import findings
 
 _PROBE_SECONDS = 3.0
 
-NO_ANSWER = "does not answer"
+_SILENT = Unknown(f"no answer within {_PROBE_SECONDS:g} s")
 
 
-class Probed(NamedTuple):
-    """What is `wrong` with a server; empty if nothing is.
-
-    It `answers` if its program speaks, and is `reached` also if only its host refuses. Patroni says
-    whether it `leads`, and when it has last `seen_etcd`, by its own clock.
-    """
-
-    wrong: str = NO_ANSWER
-    answers: bool = False
-    reached: bool = False
-    leads: bool = False
-    seen_etcd: int = 0
-    watchdog_failed: bool = False
-
-
-def probe_machines(member: LocalMember, settings: Mapping[str, Any]) -> dict[str, Probed]:
+def probe_machines(member: LocalMember, settings: Mapping[str, Any]) -> dict[str, MachineFacts]:
     """Every machine of the settings, by name."""
-    asked: dict[str, Callable[[], Probed]] = {}
-    for one, context in _with_contexts(member, settings):
-        ask = {"patroni": _probe_patroni, "etcd": _probe_etcd}.get(one["kind"], _probe_balancer)
-        asked[one["machine"]] = partial(_probed, ask, one, context)
+    asked = {
+        machine["machine"]: partial(_probed, machine, context)
+        for machine, context in _with_contexts(member, settings)
+    }
     answers = in_time(asked, 3 * _PROBE_SECONDS)
-    return {name: answers.get(name, Probed()) for name in asked}
+    return {
+        machine["machine"]: answers.get(machine["machine"])
+        or described(machine, answer=NO_ANSWER, is_reached=False)
+        for machine in settings["machines"]
+    }
+
+
+def described(machine: Mapping[str, Any], **facts: Any) -> MachineFacts:
+    """A machine of the settings. An agent watches one cluster, which therefore needs no name."""
+    return MachineFacts(machine["machine"], machine["kind"], host=machine.get("host", ""), **facts)
 
 
 def _with_contexts(
@@ -64,7 +74,7 @@ def _with_contexts(
     """The certificates are read each time, since `up` renews them."""
     own = _client_context(member.tls)
     etcd = _client_context(member.etcd.tls) if member.etcd else own
-    return ((one, etcd if one["kind"] == "etcd" else own) for one in settings["machines"])
+    return ((machine, etcd if machine["kind"] == ETCD else own) for machine in settings["machines"])
 
 
 def _client_context(tls: Tls) -> ssl.SSLContext:
@@ -75,21 +85,21 @@ def _client_context(tls: Tls) -> ssl.SSLContext:
     return context
 
 
-def _probed(
-    ask: Callable[[Mapping[str, Any], ssl.SSLContext], Probed],
-    machine: Mapping[str, Any],
-    context: ssl.SSLContext,
-) -> Probed:
+def _probed(machine: Mapping[str, Any], context: ssl.SSLContext) -> MachineFacts:
     try:
-        return ask(machine, context)
+        if machine["kind"] == BALANCER:
+            answer = _probe_balancer(machine, context)
+            return described(machine, answer=answer, pooler=probe_pooler(machine))
+        is_member = machine["kind"] == PATRONI
+        page = json.loads(_page(machine, context, "/patroni" if is_member else "/health") or "{}")
+        return described(machine, answer=patroni_answer(page) if is_member else etcd_answer(page))
     except ssl.SSLError as error:
-        return Probed(f"{NO_ANSWER} ({getattr(error, 'reason', None) or error})", reached=True)
+        return described(machine, answer=Unknown(str(getattr(error, "reason", None) or error)))
     except ConnectionError:
-        return Probed(reached=True)
-    except socket.timeout:
-        return Probed(f"{NO_ANSWER} within {_PROBE_SECONDS:g} s")
-    except (OSError, ValueError, http.client.HTTPException):
-        return Probed()
+        return described(machine, answer=NO_ANSWER)
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        why = _SILENT if isinstance(error, socket.timeout) else NO_ANSWER
+        return described(machine, answer=why, is_reached=not isinstance(error, OSError))
 
 
 def _page(machine: Mapping[str, Any], context: ssl.SSLContext, path: str) -> str:
@@ -104,46 +114,28 @@ def _page(machine: Mapping[str, Any], context: ssl.SSLContext, path: str) -> str
             return ""  # it has done its part of TLS, so it is neither lost nor frozen
 
 
-def _probe_patroni(machine: Mapping[str, Any], context: ssl.SSLContext) -> Probed:
-    said = json.loads(_page(machine, context, "/patroni") or "{}")
-    state = wrong = said.get("state", "PostgreSQL does not answer")
-    leads = state == "running" and said.get("role") in LEADING_ROLES
-    if state == "running":
-        serves = leads or said.get("replication_state") == "streaming"
-        wrong = "" if serves else "running, but not streaming"
-    return Probed(wrong, True, True, leads, said.get("dcs_last_seen", 0), "watchdog_failed" in said)
-
-
-def _probe_etcd(machine: Mapping[str, Any], context: ssl.SSLContext) -> Probed:
-    said = json.loads(_page(machine, context, "/health") or "{}")
-    reason = f" ({said['reason']})" if said.get("reason") else ""
-    return Probed("" if said.get("health") == "true" else f"unhealthy{reason}", True, True)
-
-
-def _probe_balancer(machine: Mapping[str, Any], context: ssl.SSLContext) -> Probed:
+def _probe_balancer(machine: Mapping[str, Any], context: ssl.SSLContext) -> BalancerAnswer:
     """Its `allow_from` may shut this member out; it then accepts a connection, and closes it."""
-    wrong, page = "", ""
+    page = ""
     if machine["statistics"]:
         with suppress(ssl.SSLError, ConnectionResetError, BrokenPipeError):
             page = _page(machine, context, "/;csv")
     else:
         _knock(machine["address"], machine["port"])
-    if page.startswith("# "):
-        rows = (one for one in csv.DictReader(page[2:].splitlines()) if one["pxname"] == "primary")
-        servers = (one for one in rows if one["svname"] not in ("FRONTEND", "BACKEND"))
-        up = sum(row["status"].startswith("UP") and row.get("weight") != "0" for row in servers)
-        wrong = "" if up == 1 else f"{up} servers take writes"
-    return Probed(pooler_trouble(machine) or wrong, True, True)
+    if not page.startswith("# "):
+        return BalancerAnswer()
+    return BalancerAnswer(len(servers_in_use(csv.DictReader(page[2:].splitlines()), "primary")))
 
 
-def pooler_trouble(machine: Mapping[str, Any]) -> str:
-    """Empty if the machine's connection pooler listens, or if it has none."""
+def probe_pooler(machine: Mapping[str, Any]) -> Fact[Running]:
+    """Whether the machine's connection pooler listens, if it has one."""
+    if not machine["pooler"]:
+        return NOT_ASKED
     try:
-        if machine["pooler"]:
-            _knock(machine["address"], machine["pooler"])
+        _knock(machine["address"], machine["pooler"])
     except OSError:
-        return f"its connection pooler {NO_ANSWER}"
-    return ""
+        return NO_ANSWER
+    return Running()
 
 
 def _knock(address: str, port: int) -> None:
@@ -158,9 +150,9 @@ def ending_soon(
 
     `known` keeps each machine's certificate, so that it still counts while the machine is down.
     """
-    found: list[Finding] = []
+    spaces: dict[str, MachineFacts] = {}
 
-    def look(machine: Mapping[str, Any], context: ssl.SSLContext) -> None:
+    def read(machine: Mapping[str, Any], context: ssl.SSLContext) -> None:
         shown = []
         for key in ("https", "postgres", "pooler"):
             with suppress(OSError):
@@ -169,13 +161,17 @@ def ending_soon(
                     used = unverifying_context() if wire else context
                     shown.append(presented_validity(place, used, _PROBE_SECONDS, postgres=wire))
         if shown:
-            known[machine["machine"]] = min(shown, key=lambda one: one.ends)
-        if shown and machine["kind"] == "etcd":
+            known[machine["machine"]] = min(shown, key=lambda validity: validity.ends)
+        if shown and machine["kind"] == ETCD:
             with suppress(OSError, http.client.HTTPException):
-                page = _page(machine, context, "/metrics")
-                found.extend(etcd_space(machine["machine"], page, ANY_FILE))
+                space = etcd_space(_page(machine, context, "/metrics"))
+                spaces[machine["machine"]] = described(machine, space=space)
 
-    each = {one[0]["machine"]: partial(look, *one) for one in _with_contexts(member, settings)}
-    in_time(each, 5 * _PROBE_SECONDS)
-    in_order = {name: known[name] for name in each if name in known}
-    return [*expiry_problems(in_order, ANY_FILE), *sorted(found)]
+    asked = {
+        machine["machine"]: partial(read, machine, context)
+        for machine, context in _with_contexts(member, settings)
+    }
+    in_time(asked, 5 * _PROBE_SECONDS)
+    in_order = {name: known[name] for name in asked if name in known}
+    of_etcd = Facts(tuple(spaces[name] for name in asked if name in spaces))
+    return [*expiry_problems(in_order, ANY_FILE), *findings(of_etcd)]

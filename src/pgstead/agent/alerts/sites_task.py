@@ -8,11 +8,12 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
-from pgstead.agent.alerts.machine_checks import backup_findings, by_subject
+from pgstead.agent.alerts.machine_checks import backup_findings
 from pgstead.agent.alerts.task import ClusterAlerts, keep_looking
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.health.problems import ANY_FILE
+from pgstead.agent.health.reports import report_of, with_findings
 from pgstead.agent.health.sites import SITES_QUERY, follower_problems, replaced_on, source_problems
 
 
@@ -28,12 +29,12 @@ class SiteAlerts(ClusterAlerts):
     follows = False
 
     def _publish(self) -> None:
-        followed, self.follows = self.follows, bool(self._json("config").get("standby_cluster"))
+        followed, self.follows = self.follows, bool(self.stored("config").get("standby_cluster"))
         if followed != self.follows:
             self.leading.forget()
         url = (
             None
-            if replaced_on(self._json("config"))
+            if replaced_on(self.stored("config"))
             else self.settings["recipient"].get("heartbeat")
         )
         self.teller.recipient = replace(self.teller.recipient, heartbeat=url)
@@ -51,7 +52,6 @@ class SiteAlerts(ClusterAlerts):
                 *source_problems(member.cluster, self.me, facts, ANY_FILE, other),
                 *backup_findings(self.agent, self.settings["backups"], follows=True),
             ]
-            return {"machine": self.me, "problems": by_subject(problems)}
-        if found := super()._as_leader():
-            found["problems"].update(by_subject(follower_problems(member.cluster, facts, other)))
-        return found
+            return {**report_of(problems), "machine": self.me}
+        report = super()._as_leader()
+        return report and with_findings(report, follower_problems(member.cluster, facts, other))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Any
@@ -20,29 +20,14 @@ from pgstead.agent.alerts.machine_checks import (
     Seldom,
     machine_findings,
     primary_findings,
-    problems_in,
     with_cause,
     with_checked,
 )
-from pgstead.agent.alerts.news import (
-    ALERT_DELAY,
-    CUT_OFF,
-    LEADERLESS,
-    LONGEST_DELAY,
-    NO_QUORUM,
-    SUCCESSION,
-    told_events,
-)
+from pgstead.agent.alerts.news import ALERT_DELAY, CUT_OFF, LONGEST_DELAY, told_events
 from pgstead.agent.alerts.notifier import Notes, Teller
-from pgstead.agent.alerts.probes import (
-    NO_ANSWER,
-    Probed,
-    ending_soon,
-    pooler_trouble,
-    probe_machines,
-)
-from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem, waiting_problems
+from pgstead.agent.alerts.probes import described, ending_soon, probe_machines, probe_pooler
 from pgstead.agent.certificates.presented import Validity
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.etcd import Etcd, EtcdValue
 from pgstead.agent.daemon.holds import held_machines
@@ -64,18 +49,35 @@ from pgstead.agent.daemon.keys import (
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.failover.observation import takeover_problems
-from pgstead.agent.health.finding import AGENT_CHECK, BACKUPS, TAKEOVER, Finding, about
+from pgstead.agent.health.facts import (
+    NO_ANSWER,
+    NOT_ASKED,
+    ClusterFacts,
+    EtcdFacts,
+    Facts,
+    MachineFacts,
+    Reported,
+    Running,
+    Unknown,
+)
+from pgstead.agent.health.finding import (
+    AGENT_CHECK,
+    BACKUPS,
+    LEADERLESS,
+    NO_QUORUM,
+    SUCCESSION,
+    TAKEOVER,
+    Finding,
+)
 from pgstead.agent.health.problems import (
-    ANY_FILE,
-    IS_PAUSED,
-    NO_SERVER,
     NO_STANDBY,
     Filling,
-    lost_slot,
     rollback_ended,
     rollback_problem,
-    uncopied_slots,
 )
+from pgstead.agent.health.reports import agent_report, findings_in
+from pgstead.agent.health.rules import findings
+from pgstead.agent.health.verdicts import verdict
 from pgstead.agent.timeline.problems import record_problem
 
 _ALERTS_PAUSE = 5.0
@@ -87,8 +89,9 @@ _PROBE_PAUSE, _CALM_PROBE_PAUSE = 9.0, 19.0
 
 @task("alerts")
 def run_alerts(agent: Agent, settings: Mapping[str, Any]) -> None:
-    if agent.member.etcd is None:
-        keep_looking(agent, ServerAlerts(agent, settings))
+    if IS_WHOLE:  # noqa: SIM102 - this `if` is cut out as a whole
+        if agent.member.etcd is None:
+            keep_looking(agent, ServerAlerts(agent, settings))
     with closing(agent.etcd(timeout=2.0)) as etcd:
         keep_looking(agent, ClusterAlerts(agent, settings, etcd))
 
@@ -110,7 +113,8 @@ class _AgentAlerts:
         self.teller = Teller(
             stack, recipient, file, clock=time.time, log=agent.log, cluster=cluster
         )
-        self.teller.record = lambda incident: record_problem(agent, incident)
+        if IS_WHOLE:
+            self.teller.record = lambda incident: record_problem(agent, incident)
         filling = Filling()
         certificates: dict[str, Validity] = {}
         self.own = Seldom(lambda: machine_findings(agent, settings, filling), agent.log)
@@ -134,7 +138,8 @@ class _AgentAlerts:
     ) -> None:
         """`checked` are the subjects that were looked at, whether they have a problem or not."""
         notes, now = self.teller.notes, time.time()
-        self.unmet = checked.intersection(map(about, problems)).difference(notes.met)
+        wrong = {subject for problem in problems for subject in (problem.subject, *problem.covers)}
+        self.unmet = (checked & wrong).difference(notes.met)
         met = sorted({*notes.met, *(checked - self.unmet)})
         # What was seen for a moment before the stack was stopped has not lasted since then.
         known = {
@@ -159,35 +164,44 @@ class _AgentAlerts:
         self.teller.notes = replace(notes, sender=self.me)
 
 
+def _any_down(machines: Iterable[MachineFacts]) -> bool:
+    return not all(verdict(machine).healthy for machine in machines)
+
+
 class ServerAlerts(_AgentAlerts):
     """The alerts of a standalone server."""
 
     def look(self) -> None:
         events = {self.me: self.agent.events}
         self.take_over(events)
-        wrong = in_time({self.me: self._trouble}, 2 * _ALERTS_PAUSE).get(self.me, NO_ANSWER)
-        problems = with_cause(self.me, wrong, CAUSES.get(self.me, {}))
-        if self.teller.recipient.listens:
-            leading = self.leading.latest()
-            problems += self.ending.latest() or ()
-            own = self.own.latest()
-            problems += problems_in(own if wrong else with_checked(own, self.me))
-            problems += problems_in(leading)
-            if leading is None:  # they cannot be seen yet, so they are not over
-                problems += (one for one in self.teller.lasting if one.check == BACKUPS)
-        self.teller.beat(leads=not wrong)
-        self.tell(problems, events, {self.me})
+        silent = described(self.settings["machines"][0], answer=NO_ANSWER)
+        server = in_time({self.me: lambda: self._probed(silent)}, 2 * _ALERTS_PAUSE).get(
+            self.me, silent
+        )
+        serves, leading, own = verdict(server).healthy, self.leading.latest(), self.own.latest()
+        others = [
+            *(self.ending.latest() or ()),
+            *findings_in(with_checked(own, self.me) if serves else own),
+            *findings_in(leading),
+        ]
+        if leading is None:  # they cannot be seen yet, so they are not over
+            others += (problem for problem in self.teller.lasting if problem.check == BACKUPS)
+        machines = (with_cause(server, CAUSES.get(self.me, {})),)
+        self.teller.beat(leads=serves)
+        self.tell(
+            findings(Facts(machines, reported=tuple(map(Reported, others)))), events, {self.me}
+        )
         with suppress(OSError), open(f"{self.agent.folder}/{ALERT_TEST}", encoding="utf-8") as file:
-            self.teller.test(file.read(), self.me, leads=not wrong)
+            self.teller.test(file.read(), self.me, leads=serves)
 
-    def _trouble(self) -> str:
+    def _probed(self, silent: MachineFacts) -> MachineFacts:
         """A server that refuses even this session is down for new clients."""
         try:
             with closing(SqlSession(self.agent.member, crowded=True)) as session:
                 session.rows("SELECT")
         except SqlError:
-            return NO_ANSWER
-        return pooler_trouble(self.settings["machines"][0])
+            return silent
+        return replace(silent, answer=Running(), pooler=probe_pooler(self.settings["machines"][0]))
 
 
 class ClusterAlerts(_AgentAlerts):
@@ -196,12 +210,11 @@ class ClusterAlerts(_AgentAlerts):
     def __init__(self, agent: Agent, settings: Mapping[str, Any], etcd: Etcd) -> None:
         super().__init__(agent, settings)
         self.etcd = etcd
-        self.kinds = {one["machine"]: one["kind"] for one in settings["machines"]}
         self.members = {
             one["machine"]: one["name"] for one in settings["machines"] if "name" in one
         }
         self.keys: dict[str, EtcdValue] = {}
-        self.probed: dict[str, Probed] = {}
+        self.probed: dict[str, MachineFacts] = {}
         self.probed_at = 0.0
         self.sending = False
         # Without etcd: since when, and when another member was last seen to reach it.
@@ -242,7 +255,7 @@ class ClusterAlerts(_AgentAlerts):
                 return ""
         return error
 
-    def _json(self, key: str) -> Any:
+    def stored(self, key: str) -> Any:
         with suppress(KeyError, ValueError):
             return json.loads(self.keys[key].value)
         return {}
@@ -250,21 +263,21 @@ class ClusterAlerts(_AgentAlerts):
     def _leader(self) -> str:
         """The member in the leader key, once it is promoted."""
         holder = self.keys["leader"].value if "leader" in self.keys else ""
-        return holder if self._json(f"members/{holder}").get("role") in LEADING_ROLES else ""
+        return holder if self.stored(f"members/{holder}").get("role") in LEADING_ROLES else ""
 
     def _publish(self) -> None:
         """Put this machine's findings into etcd, for whoever sends."""
-        if not self.teller.recipient.listens:
-            return
         name = self.members[self.me]
-        own = with_checked(self.own.latest(), self.me)
-        found = {FINDING_KEYS + name: own and {**own, "causes": dict(CAUSES)}}
+        own = self.own.latest()
+        if IS_WHOLE:
+            own = own and {**(with_checked(own, self.me) or {}), "causes": dict(CAUSES)}
+        found = {FINDING_KEYS + name: own}
         if self._leader() == name:
             found[LEADER_FINDINGS_KEY] = self.leading.latest()
         else:
             self.leading.forget()
         news = {
-            key: json.dumps(one) for key, one in found.items() if one and one != self._json(key)
+            key: json.dumps(one) for key, one in found.items() if one and one != self.stored(key)
         }
         if news:
             self.keys.update({key: EtcdValue(text, 0) for key, text in news.items()})
@@ -294,14 +307,10 @@ class ClusterAlerts(_AgentAlerts):
             entry = self.keys.get(ALERT_NOTES_KEY, entry)
             stored = Notes.parse(entry.value)
         tried, probed = self.teller.notes.tried, self._probe()
-        leads = any(one.leads for one in probed.values())
+        leads = any(machine.patroni.leads for machine in probed.values())
         self.teller.turn = lambda: True
         self.teller.beat(leads=leads)
-        problems = [
-            *self._problems(probed, led=bool(self._leader())),
-            *self._waiting_problems(),
-            *self._agent_problems(),
-        ]
+        problems = self._problems(probed)
         agents = {f"{one} agent" for one in self.members}
         of_cluster = (LEADERLESS, NO_STANDBY.subject, NO_QUORUM, CUT_OFF, SUCCESSION)
         self.tell(problems, self._events(), {*probed, *agents, *of_cluster})
@@ -311,7 +320,8 @@ class ClusterAlerts(_AgentAlerts):
             after = present[(present.index(self.me) + 1) % len(present)]
             self.teller.notes = replace(self.teller.notes, sender=after)
         self._store(stored, entry.revision)
-        self._end_maintenance(probed)
+        if IS_WHOLE:
+            _end_maintenance(self, probed)
 
     def _store(self, stored: Notes, revision: int) -> bool | None:
         """Whether etcd has the notes now; None if it did not answer."""
@@ -328,10 +338,11 @@ class ClusterAlerts(_AgentAlerts):
             self.lost_at, self.probed_at = time.time(), 0.0
         probed, now = self._probe(), time.time()
         others = [one for one in self.members if one != self.me]
-        if any(0 < before.get(one, Probed()).seen_etcd < probed[one].seen_etcd for one in others):
+        earlier = {name: machine.patroni.seen_etcd for name, machine in before.items()}
+        if any(0 < earlier.get(name, 0) < probed[name].patroni.seen_etcd for name in others):
             self.served_at = now
-        rounds = 2 * float(self._json("config").get("loop_wait", 10)) + _PROBE_PAUSE
-        lost = [one for one in others if not probed[one].reached]
+        rounds = 2 * float(self.stored("config").get("loop_wait", 10)) + _PROBE_PAUSE
+        lost = [one for one in others if not probed[one].is_reached]
         cut_off = bool(lost) and 2 * len(lost) >= len(self.members)
         if now - self.served_at < rounds and not cut_off:
             return  # etcd works for the others, so one of them sends
@@ -341,16 +352,18 @@ class ClusterAlerts(_AgentAlerts):
         if cut_off:
             self._tell_cut_off(lost)
             return
-        leads = any(one.leads for one in probed.values())
+        leads = any(machine.patroni.leads for machine in probed.values())
         self.teller.beat(leads=leads)
-        refuses = any(not probed[one].wrong for one, kind in self.kinds.items() if kind == "etcd")
-        words = f"etcd cannot be used ({error})" if refuses else "etcd has no quorum"
         # That the other hosts answer again is no news while etcd still has no quorum.
         told = [one for one in self.teller.lasting if one.subject == CUT_OFF]
         told = told if told and self.teller.notes.known[CUT_OFF].told else []
         problems = [
-            *(told or [Finding(f"{words}: no failover will happen", NO_QUORUM)]),
-            *self._problems(probed, led=leads),
+            *told,
+            *(
+                each
+                for each in self._problems(probed, error)
+                if not told or each.check != NO_QUORUM
+            ),
             # Only etcd has the agents' reports, so what they told of is not over.
             *(one for one in self.teller.lasting if one.check in (AGENT_CHECK, TAKEOVER)),
             *(one for one in self.teller.lasting if one.subject == SUCCESSION and not leads),
@@ -372,118 +385,126 @@ class ClusterAlerts(_AgentAlerts):
 
     def _reports(self, machine: str) -> Mapping[str, Mapping[str, Any]]:
         """Those of its agent's tasks; none if it is gone."""
-        return dict(self._json(PRESENCE_KEYS + self.members[machine]).get("tasks", {}))
+        return dict(self.stored(PRESENCE_KEYS + self.members[machine]).get("tasks", {}))
 
     def _present(self) -> list[str]:
         """The members whose agent can send."""
         reports = {one: self._reports(one).get(ALERTS_TASK) for one in self.members}
         return [one for one, said in reports.items() if said is not None and not said.get("error")]
 
-    def _first_alive(self, probed: Mapping[str, Probed]) -> str:
+    def _first_alive(self, probed: Mapping[str, MachineFacts]) -> str:
         """The sender without etcd. Each agent also judges itself by what the others see of it."""
         present = self._present() or list(self.members)
         able = [one for one in self.members if one in present or one == self.me]
         answering = (one for one in able if probed[one].answers)
-        return next(answering, next((one for one in able if probed[one].reached), self.me))
+        return next(answering, next((one for one in able if probed[one].is_reached), self.me))
 
-    def _probe(self) -> dict[str, Probed]:
+    def _probe(self) -> dict[str, MachineFacts]:
         whole = self._leader() and len(self._present()) == len(self.members)
-        calm = whole and not (self.lost_at or any(one.wrong for one in self.probed.values()))
+        calm = whole and not (self.lost_at or _any_down(self.probed.values()))
         if abs(time.time() - self.probed_at) >= (_CALM_PROBE_PAUSE if calm else _PROBE_PAUSE):
             self.probed_at = time.time()
             self.probed = probe_machines(self.agent.member, self.settings)
         return self.probed
 
     def _events(self) -> dict[str, Any]:
-        done = {machine: self._json(EVENT_KEYS + name) for machine, name in self.members.items()}
-        return {**done, **self._json(COMMAND_EVENTS_KEY)}
+        done = {machine: self.stored(EVENT_KEYS + name) for machine, name in self.members.items()}
+        return {**done, **self.stored(COMMAND_EVENTS_KEY)}
 
-    def _resting(self) -> list[str]:
-        return list(self._json(MAINTENANCE_KEY).get("machines", ()))
+    def resting(self) -> list[str]:
+        return list(self.stored(MAINTENANCE_KEY).get("machines", ()))
 
-    def _end_maintenance(self, probed: Mapping[str, Probed]) -> None:
-        """In case the command could not: its mark would silence these machines for ever."""
-        resting = self._resting()
-        if not resting or HOLD_KEY in self.keys or held_machines(self.keys):
-            return
-        back = not any(probed[one].wrong for one in resting if one in probed)
-        if back and time.time() - self._json(MAINTENANCE_KEY)["at"] > LONGEST_DELAY:
-            unchanged = {MAINTENANCE_KEY: self.keys[MAINTENANCE_KEY].revision}
-            with suppress(OSError):
-                self.etcd.write(delete=[MAINTENANCE_KEY], unchanged=unchanged)
-
-    def _problems(self, probed: Mapping[str, Probed], *, led: bool) -> Iterator[Finding]:
-        if not self.teller.recipient.listens:
-            return
-        resting, config = self._resting(), self._json("config")
-        causes = {}
-        for member in () if self.lost_at else self._present():  # other findings are out of date
-            causes.update(self._json(FINDING_KEYS + self.members[member]).get("causes", {}))
-        causes.update(CAUSES)
-        for machine, one in probed.items():
-            # Without quorum, every member of etcd is unhealthy.
-            follows = self.lost_at and self.kinds[machine] == "etcd" and one.answers
-            if machine not in resting and not follows:
-                yield from with_cause(machine, one.wrong, causes.get(machine, {}))
-        if not any(probed[one].answers for one in self.members):
-            yield Finding(NO_SERVER, LEADERLESS)
-        elif not led:
-            yield leaderless_problem([one for one in self.members if probed[one].watchdog_failed])
-        if config.get("pause"):
-            yield IS_PAUSED
-        waived = config.get("standby_cluster") or (
-            resting and not config.get("synchronous_mode_strict")
-        )
-        if config.get("synchronous_mode") and not (
-            waived or self._json("sync").get("sync_standby")
-        ):
-            yield NO_STANDBY
-        yield from self.ending.latest() or ()
-        silent = (machine for machine, one in probed.items() if not one.answers)
-        yield from self._found(config, away={*resting, *silent})
+    def _problems(self, probed: Mapping[str, MachineFacts], etcd_error: str = "") -> list[Finding]:
+        resting = self.resting()
+        reports = {
+            machine: self.stored(FINDING_KEYS + name) for machine, name in self.members.items()
+        }
+        if IS_WHOLE:
+            current = () if etcd_error else self._present()
+            probed = _with_causes(probed, [reports[member] for member in current])
+        machines = []
+        for name, answered in probed.items():
+            machine = replace(answered, rests=name in resting)
+            if name in self.members and machine.answers and not etcd_error:
+                tasks = self._reports(name)
+                machine = replace(machine, agent=agent_report(tasks, takeover_problems(tasks)))
+            machines.append(machine)
+        away = {machine.name for machine in machines if machine.rests or not machine.answers}
         # What was told of a machine before its maintenance is not over.
-        told = {subject for subject, one in self.teller.notes.known.items() if one.told}
-        yield from (one for one in self.teller.lasting if one.subject in told.intersection(resting))
+        told = {
+            name
+            for name in resting
+            if name in self.teller.notes.known and self.teller.notes.known[name].told
+        }
+        others = (
+            *(self.ending.latest() or ()),
+            *self._reported(reports, away),
+            *(problem for problem in self.teller.lasting if problem.subject in told),
+        )
+        cluster = self._cluster(reports, has_etcd=not etcd_error)
+        members = (
+            replace(each, cluster=cluster.name) if each.name in self.members else each
+            for each in machines
+        )
+        etcd = EtcdFacts(is_readable=Unknown(etcd_error) if etcd_error else True)
+        return findings(
+            Facts(tuple(members), (cluster,), (etcd,), reported=tuple(map(Reported, others)))
+        )
 
-    def _found(self, config: Mapping[str, Any], away: set[str]) -> Iterator[Finding]:
-        """The problems in the members' findings. The checks of those `away` are out of date."""
-        found = {machine: self._json(FINDING_KEYS + name) for machine, name in self.members.items()}
-        leading, scope = self._json(LEADER_FINDINGS_KEY), self.agent.member.cluster
-        for machine, one in found.items():
-            current = machine not in away
-            yield from (each for each in problems_in(one) if current or not each.in_server)
-        yield from problems_in(leading)
-        standbys = [one for machine, one in found.items() if machine != leading.get("machine")]
-        if standbys:
-            copied = {slot for one in standbys for slot in one.get("slots", ())}
-            yield from uncopied_slots(set(leading.get("subscribers", ())) - copied, ANY_FILE)
-        for slot, reason in (config.get(self.settings["lost_slots"]) or {}).items():
-            yield lost_slot(scope, slot, reason)
-        ways = {machine: one["rollback"] for machine, one in found.items() if one.get("rollback")}
-        if why := rollback_ended(ways, time.time()):
-            old = next(iter(ways.values()))["way"]["old"]
-            yield rollback_problem(old, why, scope)
+    def _cluster(self, reports: Mapping[str, Any], *, has_etcd: bool) -> ClusterFacts:
+        """By etcd's keys, as they were last read."""
+        config, leading = self.stored("config"), self.stored(LEADER_FINDINGS_KEY)
+        waits = (
+            self._reports(machine).get(SUCCESSION, {}).get("awaits") for machine in self.members
+        )
+        standbys = [report for name, report in reports.items() if name != leading.get("machine")]
+        copied = {slot for report in standbys for slot in report.get("slots", ())}
+        return ClusterFacts(
+            self.agent.member.cluster,
+            has_leader=bool(self._leader()) if has_etcd else NOT_ASKED,
+            paused=bool(config.get("pause")),
+            synchronous=bool(config.get("synchronous_mode")),
+            strict=bool(config.get("synchronous_mode_strict")),
+            has_standby=bool(self.stored("sync").get("sync_standby")),
+            follows=bool(config.get("standby_cluster")),
+            awaited=tuple(next(filter(None, waits), ())) if has_etcd else (),
+            lost_slots=config.get(self.settings["lost_slots"]) or {},
+            uncopied_slots=tuple(set(leading.get("subscribers", ())) - copied) if standbys else (),
+        )
 
-    def _waiting_problems(self) -> list[Finding]:
-        """For whom the cluster waits, as the first agent that says so."""
-        reports = (self._reports(machine).get(SUCCESSION, {}) for machine in self.members)
-        awaited = next((report["awaits"] for report in reports if report.get("awaits")), ())
-        return [] if self._leader() else waiting_problems(awaited, ANY_FILE)
+    def _reported(self, reports: Mapping[str, Any], away: set[str]) -> Iterator[Finding]:
+        """The problems in the members' reports. The checks of those `away` are out of date."""
+        for machine, report in reports.items():
+            yield from (
+                each for each in findings_in(report) if machine not in away or not each.in_server
+            )
+        yield from findings_in(self.stored(LEADER_FINDINGS_KEY))
+        if IS_WHOLE:
+            yield from _rollback_problems(reports, self.agent.member.cluster)
 
-    def _agent_problems(self) -> Iterator[Finding]:
-        resting = self._resting()
-        for machine in self.members:
-            reports = self._reports(machine)
-            errors = [
-                f"{name}: {one['error']}" for name, one in reports.items() if one.get("error")
-            ]
-            if machine in resting or not self.probed[machine].answers:
-                continue
-            if reasons := takeover_problems(reports):
-                yield takeover_problem(machine, reasons)
-            if not reports:
-                hint = f"see `pgstead logs {ANY_FILE} {machine} agent`"
-                yield Finding("its agent does not run", AGENT_CHECK, hint).on(machine)
-            elif errors:
-                words = f"a task of its agent keeps failing ({'; '.join(errors)})"
-                yield Finding(words, AGENT_CHECK).on(machine)
+
+def _with_causes(
+    probed: Mapping[str, MachineFacts], reports: Iterable[Mapping[str, Any]]
+) -> dict[str, MachineFacts]:
+    causes = {}
+    for report in (*reports, {"causes": CAUSES}):
+        causes.update(report.get("causes", {}))
+    return {name: with_cause(machine, causes.get(name, {})) for name, machine in probed.items()}
+
+
+def _rollback_problems(reports: Mapping[str, Any], cluster: str) -> Iterator[Finding]:
+    ways = {name: report["rollback"] for name, report in reports.items() if report.get("rollback")}
+    if why := rollback_ended(ways, time.time()):
+        yield rollback_problem(next(iter(ways.values()))["way"]["old"], why, cluster)
+
+
+def _end_maintenance(alerts: ClusterAlerts, probed: Mapping[str, MachineFacts]) -> None:
+    """In case the command could not: its mark would silence these machines for ever."""
+    resting = alerts.resting()
+    if not resting or HOLD_KEY in alerts.keys or held_machines(alerts.keys):
+        return
+    back = not _any_down(probed[name] for name in resting if name in probed)
+    if back and time.time() - alerts.stored(MAINTENANCE_KEY)["at"] > LONGEST_DELAY:
+        unchanged = {MAINTENANCE_KEY: alerts.keys[MAINTENANCE_KEY].revision}
+        with suppress(OSError):
+            alerts.etcd.write(delete=[MAINTENANCE_KEY], unchanged=unchanged)

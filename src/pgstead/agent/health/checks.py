@@ -13,7 +13,15 @@ from typing import Any
 
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.common.units import counted, format_size, rough_span, some
-from pgstead.agent.health.finding import NOTICE, PASSWORD, PROBLEM, UNCHECKED, WARNING, Finding
+from pgstead.agent.health.finding import (
+    AGENT_CHECK,
+    NOTICE,
+    PASSWORD,
+    PROBLEM,
+    UNCHECKED,
+    WARNING,
+    Finding,
+)
 from pgstead.agent.health.limits import (
     A_DAY,
     BLOCKED_SECONDS,
@@ -386,9 +394,15 @@ def _check_databases(server: CheckedServer) -> Iterator[Finding]:
     if unseen := [shown_name(name) for name in unvisited]:
         words = f"tables, indexes and sequences were not checked in database {some(unseen, 3)}"
         yield Finding(f"{words}: {_NO_TIME}", UNCHECKED, key="contents", severity=NOTICE)
-    for name, one in contents.items():
-        if one is not None:
-            yield from _check_contents(shown_name(name), one)
+    if ages := server.facts.get("ages", {}):
+        text = (
+            f"tables, indexes and sequences of {counted(len(ages), 'database')} are as the agent"
+            f" saw them, up to {rough_span(max(ages.values()))} ago"
+        )
+        yield Finding(text, AGENT_CHECK, key="contents by the agent", severity=NOTICE)
+    for name, seen in contents.items():
+        for finding in () if seen is None else _check_contents(shown_name(name), seen):
+            yield finding.aged(ages.get(name))
 
 
 def _check_contents(database: str, contents: Row) -> Iterator[Finding]:

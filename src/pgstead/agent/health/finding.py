@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from enum import Enum
+from typing import Any
+
+from pgstead.agent.common.units import rough_span
 
 
 class Severity(str, Enum):
@@ -19,6 +22,7 @@ PROBLEM, WARNING, NOTICE = Severity
 DOWN, CRASH, START, DISK, MEMORY = "down", "crash", "start", "disk", "memory"
 AGENT_CHECK, TAKEOVER, BACKUPS, LOST = "agent", "takeover", "backups", "lost"
 PASSWORD, UNCHECKED, STACK_STOPPED = "password", "unchecked", "stopped"
+LEADERLESS, NO_QUORUM, SUCCESSION = "leader", "quorum", "succession"
 
 _IN_SERVER = "checks"
 """Follows the machine's name in the subject of a finding inside its server."""
@@ -29,14 +33,26 @@ class Finding(str):
 
     `check` names the check that found it, `text` says what was found, and `hint` what to do.
     `machine` or `cluster` is where it was found; both are empty if it concerns the whole stack.
-    `in_server` tells that it was found inside PostgreSQL or the pooler.
+    `in_server` tells that it was found inside PostgreSQL or the pooler. `host` is that of the
+    machine. It `covers` the subjects of what follows from it: those are neither new nor over.
 
     `key` tells it from the other findings there, and is the `check` unless one is given. With the
     place in front, it is the `subject`, which stays the same while the figures in the text change.
     Stored notes and the receivers of alerts know a problem by it, so no release may change it.
     """
 
-    __slots__ = ("check", "cluster", "hint", "in_server", "key", "machine", "severity", "text")
+    __slots__ = (
+        "check",
+        "cluster",
+        "covers",
+        "hint",
+        "host",
+        "in_server",
+        "key",
+        "machine",
+        "severity",
+        "text",
+    )
     check: str
     machine: str
     cluster: str
@@ -45,6 +61,8 @@ class Finding(str):
     hint: str
     key: str
     in_server: bool
+    host: str
+    covers: tuple[str, ...]
 
     def __new__(  # noqa: PYI034 - Python 3.9 has no Self
         cls,
@@ -57,12 +75,15 @@ class Finding(str):
         cluster: str = "",
         severity: Severity = PROBLEM,
         in_server: bool = False,
+        host: str = "",
+        covers: tuple[str, ...] = (),
     ) -> Finding:
         """A problem, unless it has another `severity`."""
         made = super().__new__(cls, f"{text}; {hint}" if hint else text)
         made.text, made.check, made.hint, made.severity = text, check, hint, severity
         made.machine, made.cluster, made.in_server = machine, cluster, in_server
         made.key = check if key is None else key
+        made.host, made.covers = host, covers
         return made
 
     @property
@@ -71,17 +92,20 @@ class Finding(str):
         parts = (self.machine or self.cluster, _IN_SERVER if self.in_server else "", self.key)
         return " ".join(filter(None, parts)) or str(self)
 
+    def but(self, **changes: Any) -> Finding:
+        """The same, with other values of these fields."""
+        return Finding(**{**{name: getattr(self, name) for name in Finding.__slots__}, **changes})
+
+    def aged(self, seconds: float | None) -> Finding:
+        """The same, as an agent found it so long ago; None for one that was found just now."""
+        if seconds is None:
+            return self
+        return self.but(text=f"{self.text} (seen by an agent {rough_span(seconds)} ago)")
+
     def on(self, *machines: str, in_server: bool = False) -> Finding:
         """The same, as found on these machines. The text names all, and `machine` is the first."""
-        return Finding(
-            f"{', '.join(machines)}: {self.text}",
-            self.check,
-            self.hint,
-            key=self.key,
-            machine=machines[0],
-            severity=self.severity,
-            in_server=in_server,
-        )
+        text = f"{', '.join(machines)}: {self.text}"
+        return self.but(text=text, machine=machines[0], cluster="", in_server=in_server)
 
 
 def as_finding(given: str, severity: Severity = PROBLEM) -> Finding:
@@ -94,7 +118,7 @@ def about(problem: str) -> str:
     return as_finding(problem).subject
 
 
-def stored_finding(subject: str, sentence: str) -> Finding:
+def stored_finding(subject: str, sentence: str, severity: Severity = PROBLEM) -> Finding:
     """A finding from notes or from another agent, which keep only these two in every release.
 
     This is the only place that takes a subject apart. Most subjects begin with a machine or a
@@ -105,6 +129,7 @@ def stored_finding(subject: str, sentence: str) -> Finding:
     if place == LOST:
         return Finding(sentence, LOST, key=subject)
     if check == _IN_SERVER:
-        return Finding(sentence, key=rest, machine=place, in_server=True)
+        return Finding(sentence, key=rest, machine=place, in_server=True, severity=severity)
     # The problems of a second repository have `backups-second`.
-    return Finding(sentence, check.partition("-")[0] or DOWN, key=key, machine=place)
+    check = check.partition("-")[0] or DOWN
+    return Finding(sentence, check, key=key, machine=place, severity=severity)

@@ -3,6 +3,10 @@
 Times are in seconds and sizes in bytes. A test holds `monitoring/rules.yml` to the same limits.
 """
 
+from __future__ import annotations
+
+from typing import Any
+
 AN_HOUR, A_DAY = 3600.0, 86400.0
 
 # -- machines
@@ -35,6 +39,9 @@ CERTIFICATE_NOTICE = 14 * A_DAY
 """A certificate that expires sooner is a problem. `up` renews it earlier."""
 
 # -- inside PostgreSQL and the pooler
+
+SILENT_CHECKS = 300
+"""How old an agent's findings may be. It looks once a minute."""
 
 NEARLY_ALL = 0.9
 """The share of connections, or of a sequence's values, from which they are nearly used up."""
@@ -87,6 +94,14 @@ MISSING_SLOT = 3600
 """How long a subscriber's request for a slot that does not exist is remembered."""
 
 # -- backups
+
+USUAL_BACKUPS: dict[str, Any] = {
+    "every": A_DAY,
+    "verify": 7 * A_DAY,
+    "queue": 2**20,
+    "small_queue": False,
+}
+"""Those of a stack file that sets none, for a card of `pgstead-host` that has none."""
 
 MANY_WAITING = 8
 """Files of WAL that may wait for a minute before it is reported. A bulk load makes more, briefly.

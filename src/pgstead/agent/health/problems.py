@@ -129,10 +129,10 @@ class Filling:
     _free: dict[Hashable, deque[tuple[float, int]]] = field(default_factory=dict)
     _soon: set[Hashable] = field(default_factory=set)
 
-    def warnings(self, key: Hashable, disk: Disk, now: float) -> Iterator[Finding]:
-        """A warning if the disk is nearly full, or will be soon, in words.
+    def full_in(self, key: Hashable, disk: Disk, now: float) -> float | None:
+        """Seconds until the disk is full, if that is soon. `key` stands for the disk.
 
-        `key` stands for the disk. Call it once for each look.
+        Call it once for each reading.
         """
         known = self._free.setdefault(key, deque())
         known.append((now, disk.free))
@@ -142,13 +142,23 @@ class Filling:
         limit = FULL_LATER if key in self._soon else FULL_SOON
         if left is not None and left < limit and disk.free < MUCH_ROOM * disk.size:
             self._soon.add(key)
-            free = f"{format_size(disk.free)} of {format_size(disk.size)}"
-            words = f"the disk at {disk.mount} is full in about {rough_span(left)}: {free} are free"
-            yield disk_warning(disk, words)
-            return
+            return left
         self._soon.discard(key)
-        if disk.filling:
-            yield disk_warning(disk, disk.filling)
+        return None
+
+    def warnings(self, key: Hashable, disk: Disk, now: float) -> Iterator[Finding]:
+        """The `disk_warnings` after another reading."""
+        return disk_warnings(disk, self.full_in(key, disk, now))
+
+
+def disk_warnings(disk: Disk, full_in: float | None) -> Iterator[Finding]:
+    """A warning if the disk is nearly full, or will be in so many seconds."""
+    if full_in is not None:
+        free = f"{format_size(disk.free)} of {format_size(disk.size)}"
+        text = f"the disk at {disk.mount} is full in about {rough_span(full_in)}: {free} are free"
+        yield disk_warning(disk, text)
+    elif disk.filling:
+        yield disk_warning(disk, disk.filling)
 
 
 def _until_full(known: Sequence[tuple[float, int]]) -> float | None:
@@ -159,16 +169,19 @@ def _until_full(known: Sequence[tuple[float, int]]) -> float | None:
     return now * (last - first) / (before - now)
 
 
-def etcd_space(machine: str, metrics: str, file: object) -> list[Finding]:
-    """The warning about an etcd member whose page of metrics says that its space runs out."""
-    found = dict(re.findall(r"^(etcd_\w+_bytes) (\S+)$", metrics, re.MULTILINE))
-    used = float(found.get("etcd_mvcc_db_total_size_in_bytes", 0))
-    quota = float(found.get("etcd_server_quota_backend_bytes", 0))
+def etcd_space(metrics: str) -> tuple[float, float]:
+    """An etcd member's size and quota in bytes, from its page of metrics."""
+    sizes = dict(re.findall(r"^(etcd_\w+_bytes) (\S+)$", metrics, re.MULTILINE))
+    used = float(sizes.get("etcd_mvcc_db_total_size_in_bytes", 0))
+    return used, float(sizes.get("etcd_server_quota_backend_bytes", 0))
+
+
+def etcd_space_findings(used: float, quota: float, file: object) -> list[Finding]:
     if not quota or used <= ETCD_SHARE * quota:
         return []
     text = f"etcd uses {format_size(used)} of {format_size(quota)}, beyond which it takes no writes"
     hint = f"run `pgstead etcd defrag {file}`"
-    return [Finding(text, "etcd_space", hint, key="space", severity=WARNING).on(machine)]
+    return [Finding(text, "etcd_space", hint, key="space", severity=WARNING)]
 
 
 def holders_problem(address: str, holders: Sequence[str]) -> list[Finding]:

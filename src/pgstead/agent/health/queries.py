@@ -9,14 +9,14 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.health.limits import MISSING_SLOT
+from pgstead.agent.health.limits import A_DAY, MISSING_SLOT
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, LOCKED_BY_DUMP
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
@@ -241,8 +241,17 @@ SELECT ARRAY(SELECT oid::regclass::text FROM bypasses JOIN pg_class USING (oid) 
 _DATABASES_SECONDS = 2.0
 """After so long, a look begins with no further database."""
 
-_DATABASES_AT_ONCE = 5
-"""How many databases a look visits, unless it is the first one."""
+_DATABASES_AT_ONCE, _LOOKS_FOR_ALL = 5, 15
+"""How many databases a look visits again: so many, or enough to see all in so many looks."""
+
+VISITED_FILE = ".pgstead-databases"
+"""Beside PostgreSQL's socket: what the agent has seen in each database, and when. Every reader
+finds it there through the server itself, and it is in no backup."""
+
+_VISITED_QUERY = f"""
+SELECT extract(epoch FROM now()) AS now, coalesce(pg_read_file(
+  btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "') || '/{VISITED_FILE}',
+  0, 16777216, true), '{{}}')::json AS visited"""
 
 _OWN_REFUSAL = ("pg_hba.conf", "authentication failed", "MULE_INTERNAL", *PASSING_REFUSALS)
 """Why a check may be refused where applications are not: its role, its encoding, or the moment."""
@@ -340,8 +349,14 @@ class CollationReader:
 
 @dataclass
 class ServerReader:
-    """Reads a server's facts. It visits the databases in turn, and remembers their contents."""
+    """Reads a server's facts. It visits the databases in turn, and remembers their contents.
 
+    A look begins no visit after so many `seconds`. For databases that it has not visited, it has
+    the agent's contents, with their `ages`.
+    """
+
+    seconds: float = field(default_factory=lambda: _DATABASES_SECONDS)
+    _visited_at: dict[str, float] = field(default_factory=dict)
     _contents: dict[str, dict[str, Any]] = field(default_factory=dict)
     _due: dict[str, float] = field(default_factory=dict)
     _unusable: dict[str, str] = field(default_factory=dict)
@@ -358,6 +373,12 @@ class ServerReader:
                 found.update(temporary=[], temporary_error=str(error))
             if not found["standby"] and any(slot["logical"] for slot in found["slots"]):
                 found.update(_document(ask, _READERS_QUERY))
+            of_agent: dict[str, Any] = {}
+            if not found["standby"] and any(
+                each["used"] and each["name"] not in self._contents for each in found["databases"]
+            ):
+                with suppress(OSError):  # a damaged file
+                    of_agent = _document(ask, _VISITED_QUERY)
             found["subscriptions"] = []
             if found["subscribes"] and not found["standby"]:
                 counts = int(found["settings"]["server_version_num"]) >= 150000  # noqa: PLR2004
@@ -376,24 +397,39 @@ class ServerReader:
         # Those that applications use come first, and a few in which something was found. These are
         # due at every look, so all of them would leave no turn to the others.
         busy = {one["database"] for one in found["users"]}
-        due.sort(key=lambda name: (self._due[name], name not in busy))
-        urgent = list(filter(self._has_findings, due))[: _DATABASES_AT_ONCE // 2]
+        lent = {
+            name: (of_agent["now"] - at, contents)
+            for name, (at, contents) in of_agent.get("visited", {}).items()
+            if name in due and name not in self._contents and of_agent["now"] - at < A_DAY
+        }
+        ages = {name: age for name, (age, _) in lent.items()}
+        due.sort(key=lambda name: (self._due[name], name not in busy, -ages.get(name, A_DAY)))
+        urgent = [name for name in due if _has_findings(self._contents.get(name, {}))]
+        urgent = urgent[: _DATABASES_AT_ONCE // 2]
+        # What the agent has found may be repaired by now.
+        urgent += (name for name, (_, contents) in lent.items() if _has_findings(contents))
         due.sort(key=lambda name: name not in urgent)
-        for name in due[: _DATABASES_AT_ONCE if self._contents else None]:
-            if time.monotonic() - began < _DATABASES_SECONDS:
+        again = [name for name in due if self._due[name]]
+        waiting = set(again[max(_DATABASES_AT_ONCE, len(names) // _LOOKS_FOR_ALL) :])
+        for name in due:
+            if name not in waiting and time.monotonic() - began < self.seconds:
                 self._visit(opener, name)
         found["collations"] = self._collations.finish(opener, _COLLATIONS_SECONDS)
         found["unusable"] = {name: self._unusable[name] for name in names if name in self._unusable}
-        return {**found, "contents": {name: self._contents.get(name) for name in names}}
+        found["ages"] = {name: age for name, age in ages.items() if name not in self._contents}
+        known = {**{name: contents for name, (_, contents) in lent.items()}, **self._contents}
+        return {**found, "contents": {name: known.get(name) for name in names}}
 
-    def _has_findings(self, name: str) -> bool:
-        return any(one for key, one in self._contents.get(name, {}).items() if key != "dump_locks")
+    def visited(self) -> dict[str, Any]:
+        """The content of `VISITED_FILE`."""
+        return {name: (self._visited_at[name], each) for name, each in self._contents.items()}
 
     def _visit(self, opener: SqlOpener, name: str) -> None:
         began = time.monotonic()
         try:
             with opener(name) as ask:
                 self._contents[name] = _contents_of(ask)
+                self._visited_at[name] = time.time()
                 self._collations.read(ask, name)
         except OSError as error:  # it may be being dropped; what was found before still counts
             if why := SERVERS_WORDS.search(str(error)) and _lasting_refusal(opener, name):
@@ -402,7 +438,11 @@ class ServerReader:
             return
         self._unusable.pop(name, None)
         pause = max(_REVISIT, _REVISIT_COST * (time.monotonic() - began))
-        self._due[name] = began + pause / (10 if self._has_findings(name) else 1)
+        self._due[name] = began + pause / (10 if _has_findings(self._contents[name]) else 1)
+
+
+def _has_findings(contents: Mapping[str, Any]) -> bool:
+    return any(value for key, value in contents.items() if key != "dump_locks")
 
 
 def _lasting_refusal(opener: SqlOpener, name: str) -> str:

@@ -27,6 +27,8 @@ from typing import Any, NamedTuple
 from pgstead.agent.certificates.presented import validity_in
 from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.process import log_line
+from pgstead.agent.health.limits import SILENT_CHECKS
+from pgstead.agent.health.reports import findings_in
 from pgstead.agent.metrics.queries import (
     DONE,
     FAMILIES,
@@ -50,6 +52,8 @@ HELP = {
     "pg_up": "Whether PostgreSQL answers.",
     "pgstead_scrape_success": "Whether PostgreSQL gave the metrics of that part.",
     "pgstead_scrape_too_slow": "Whether they are missing because that took too long.",
+    "pgstead_finding": "A problem or a warning, as `pgstead status` and the alerts have it.",
+    "pgstead_findings_current": "Whether the agent has looked for those lately.",
     "pgstead_synchronous_wanted": "Whether commits wait for a standby.",
     "pgstead_synchronous_standbys": "How many standbys there are that can confirm a commit.",
     "pgstead_disk_size_bytes": "Size of a file system with PostgreSQL's data.",
@@ -91,6 +95,8 @@ def samples(settings: Mapping[str, Any], sizes: DatabaseSizes | None = None) -> 
         for row in rows:
             yield from of_row(family, row)
     yield from of_disks(settings["data"])
+    if settings.get("findings"):
+        yield from of_findings(Path(settings["findings"]))
     if settings["notes"]:
         yield from of_backups(Path(settings["notes"]), Path(settings["data"]))
     if settings.get("second_notes"):
@@ -125,6 +131,18 @@ def of_disks(data: str) -> Iterator[Sample]:
             labels = {"mountpoint": mount}
             yield Sample("pgstead_disk_size_bytes", found.f_blocks * found.f_frsize, labels)
             yield Sample("pgstead_disk_free_bytes", found.f_bavail * found.f_frsize, labels)
+
+
+def of_findings(note: Path) -> Iterator[Sample]:
+    """What the machine's agent has found, unless it has stopped looking."""
+    report = {}
+    with suppress(OSError, ValueError):
+        report = json.loads(note.read_text(encoding="utf-8"))
+    is_current = time.time() - report.get("at", 0) < SILENT_CHECKS
+    yield Sample("pgstead_findings_current", is_current)
+    for finding in findings_in(report) if is_current else ():
+        labels = {"subject": finding.subject, "severity": finding.severity.value}
+        yield Sample("pgstead_finding", 1, labels)
 
 
 def of_backups(notes: Path, data: Path) -> Iterator[Sample]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import glob
 import json
 from dataclasses import dataclass, field, fields
+from typing import Any
 
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.daemon.member import endpoint_of
@@ -49,6 +50,7 @@ class Card:
     `units` are by service, `folders` those with data, `programs` command lines by tool, and `files`
     the paths of its own settings, sockets and certificates. With `strict`, commits wait for a
     standby. `hosts` and `virtual_ips` are by the name of a peer, for those that have one.
+    `target` is the name under which its backups are taken, and `backup_limits` are by repository.
     """
 
     stack: str
@@ -61,6 +63,9 @@ class Card:
     strict: bool = False
     hosts: dict[str, str] = field(default_factory=dict)
     virtual_ips: dict[str, str] = field(default_factory=dict)
+    synchronous: bool = False
+    target: str = ""
+    backup_limits: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     @property
     def members(self) -> list[Peer]:

@@ -5,51 +5,68 @@ from __future__ import annotations
 import glob
 import json
 import os
-import shutil
 import socket
+import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from pgstead.agent.alerts.succession import (
-    ask_awaited,
-    leaderless_problem,
-    read_view,
-    takeover_problem,
-    waiting_problems,
-)
-from pgstead.agent.backups.repository_names import REPOSITORY_VARIABLE, SECOND, backups_title
+from pgstead.agent.alerts.succession import ask_awaited, read_view
+from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE, SECOND, backups_title
 from pgstead.agent.backups.server import Failure, run_tool
 from pgstead.agent.common.files import read_text
+from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.process import TIMED_OUT, become_user, reason_of, time_limited
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.units import format_size
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.common.wait import ask_all
-from pgstead.agent.daemon.keys import PRESENCE_KEYS
+from pgstead.agent.daemon.keys import FINDING_KEYS, LEADER_FINDINGS_KEY, PRESENCE_KEYS
 from pgstead.agent.daemon.member import Tls, member_from
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.cluster import stored_json
 from pgstead.agent.failover.observation import EtcdView, takeover_problems
 from pgstead.agent.failover.proof import roster_from
-from pgstead.agent.health.checks import CheckedServer, server_findings, sorts_differently
-from pgstead.agent.health.finding import BACKUPS, DISK, DOWN, NOTICE, UNCHECKED, Finding
-from pgstead.agent.health.limits import A_DAY, ETCD_SHARE, LATE_WAL
+from pgstead.agent.health.backups import answered_backups
+from pgstead.agent.health.checks import sorts_differently
+from pgstead.agent.health.facts import BALANCER as BALANCER_KIND
+from pgstead.agent.health.facts import ETCD as ETCD_KIND
+from pgstead.agent.health.facts import (
+    NOT_ASKED,
+    PATRONI,
+    STANDALONE,
+    BalancerAnswer,
+    Cause,
+    ClusterFacts,
+    EtcdFacts,
+    Facts,
+    MachineFacts,
+    Reported,
+    Unknown,
+    etcd_answer,
+    patroni_answer,
+    servers_in_use,
+)
+from pgstead.agent.health.finding import DISK, NOTICE, PROBLEM, UNCHECKED, Finding
+from pgstead.agent.health.limits import A_DAY, USUAL_BACKUPS
 from pgstead.agent.health.problems import (
     ANY_FILE,
-    IS_PAUSED,
-    NO_STANDBY,
     disk_of,
     holders_problem,
-    shortages,
 )
 from pgstead.agent.health.queries import ServerReader
+from pgstead.agent.health.records import joined_facts, recorded, replayed
+from pgstead.agent.health.reports import aged_findings, agent_report
+from pgstead.agent.health.resources import disks_of, free_memory
+from pgstead.agent.health.rules import Limits, findings
+from pgstead.agent.health.verdicts import verdict
 from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
 from pgstead.agent.on_call.isolation import ask_isolated
-from pgstead.agent.on_call.probes import ASK_SECONDS, etcd_state, haproxy_rows, why_not
+from pgstead.agent.on_call.probes import ASK_SECONDS, EtcdState, etcd_state, haproxy_rows, why_not
 from pgstead.agent.on_call.tools import etcd_tls, psql_call
 from pgstead.agent.on_call.virtual_ip import holders_of
 from pgstead.agent.postgres.collations import COLLATIONS_TAG, DIFFERENT
@@ -64,16 +81,34 @@ BACKUP_SECONDS = 10.0
 STATUS_SECONDS = 13.0
 """For all sections together, so that the command answers within 15 s."""
 
+_USUAL_LIMITS: Limits = {FIRST: USUAL_BACKUPS, SECOND: USUAL_BACKUPS}
+
 
 @dataclass
 class Section:
-    """Rows of a table, and what is wrong."""
+    """Rows of a table, and the facts behind them."""
 
     rows: list[Sequence[str]] = field(default_factory=list)
-    problems: list[Finding] = field(default_factory=list)
+    facts: Facts = field(default_factory=Facts)
 
-    def add(self, check: str, text: str, hint: str = "") -> None:
-        self.problems.append(Finding(text, check, hint))
+    @property
+    def problems(self) -> list[Finding]:
+        """What follows from this section alone."""
+        return findings(self.facts, _USUAL_LIMITS)
+
+
+def _reporting(*problems: Finding) -> Facts:
+    """For what only this command checks."""
+    return Facts(reported=tuple(map(Reported, problems)))
+
+
+def _machine(card: Card, name: str, kind: str, answer: Any, **facts: Any) -> MachineFacts:
+    """An `answer` may be the error that came instead. A refusal shows that the host lives."""
+    if isinstance(answer, Exception):
+        cause = answer.__cause__ or answer
+        facts["is_reached"] = isinstance(cause, (ConnectionError, ssl.SSLError, Failure))
+        answer = Unknown(why_not(answer))
+    return MachineFacts(name, kind, answer, host=card.hosts.get(name, ""), **facts)
 
 
 def _ago(moment: float) -> str:
@@ -113,8 +148,8 @@ def _recoveries(card: Card) -> dict[str, str]:
     return {**recoveries, card.own.name: crash_recovery(card.folders[0])}
 
 
-def _recovering(name: str, recovery: str) -> Finding:
-    return Finding(f"PostgreSQL of {name} is in {CRASH_RECOVERY} ({recovery})", DOWN, LET_IT_FINISH)
+def _recovering(recovery: str) -> Cause | None:
+    return Cause(CRASH_RECOVERY, recovery, LET_IT_FINISH) if recovery else None
 
 
 def members_section(
@@ -123,74 +158,79 @@ def members_section(
     recoveries: Mapping[str, str] | None = None,
 ) -> Section:
     """From what each member's Patroni says of itself."""
-    pairs = list(zip(card.members, answers))
-    told = {peer.name: one for peer, one in pairs if not isinstance(one, Exception)}
-    leaders = [
-        name
-        for name, one in told.items()
-        if one.get("role") in ("primary", "standby_leader") and one.get("state") == "running"
-    ]
-    leader = told[leaders[0]] if len(leaders) == 1 else {}
-    streams = {one["application_name"]: one for one in leader.get("replication", ())}
-    streams |= {name: streams.pop(name + ALIAS) for name in told if name + ALIAS in streams}
-    confirming = {name for name, one in streams.items() if one["sync_state"] in ("sync", "quorum")}
-    follows, found = leader.get("role") == "standby_leader", Section()
-    if not leaders:
-        unable = [name for name, one in told.items() if one.get("watchdog_failed")]
-        found.problems.append(leaderless_problem(unable, "no member that answers is the leader"))
-    elif len(leaders) > 1:
-        found.add("writers", f"several members take writes: {', '.join(leaders)}")
-    elif follows and leader.get("replication_state") != "streaming":
-        found.add("source", f"{leaders[0]} receives no WAL from the site that it follows")
-    elif card.strict and not (confirming or follows):
-        found.add(NO_STANDBY.check, "no standby confirms writes, so commits wait")
-    if any(one.get("pause") for one in told.values()):
-        found.add(IS_PAUSED.check, "Patroni is paused, so there is no failover")
-    for peer, said in pairs:
-        if isinstance(said, Exception):
-            found.rows.append((peer.name, card.where(peer), "-", "no answer"))
-            found.add(DOWN, f"Patroni of {peer.name} does not answer: {why_not(said)}")
-            continue
-        leads = peer.name in leaders
-        role = (
-            f"{streams[peer.name]['sync_state']} standby" if peer.name in confirming else "replica"
+    pages = {
+        peer.name: page
+        for peer, page in zip(card.members, answers)
+        if not isinstance(page, Exception)
+    }
+    machines = [
+        _machine(
+            card,
+            peer.name,
+            PATRONI,
+            page if isinstance(page, Exception) else patroni_answer(page),
+            cluster=card.stack,
+            cause=_recovering((recoveries or {}).get(peer.name, "")),
         )
-        role = "leader" if leads else role
-        role = "standby leader" if leads and follows else role
-        state = str(said.get("replication_state") or said.get("state"))
-        timeline = f"timeline {said['timeline']}" if "timeline" in said else ""
+        for peer, page in zip(card.members, answers)
+    ]
+    leaders = [machine for machine in machines if machine.patroni.leads]
+    leader = pages[leaders[0].name] if len(leaders) == 1 else {}
+    confirming = {
+        stream["application_name"].removesuffix(ALIAS): stream["sync_state"]
+        for stream in leader.get("replication", ())
+        if stream["sync_state"] in ("sync", "quorum")
+    }
+    follows = leader.get("role") == "standby_leader"
+    rows: list[Sequence[str]] = []
+    for peer, machine in zip(card.members, machines):
+        page = pages.get(peer.name, {})
+        role = f"{confirming[peer.name]} standby" if peer.name in confirming else "replica"
+        if machine.patroni.leads:
+            role = "standby leader" if follows else "leader"
+        timeline = f"timeline {page['timeline']}" if "timeline" in page else ""
         end = leader.get("xlog", {}).get("location")
-        replayed = said.get("xlog", {}).get("replayed_location")
-        lag = f"lag {format_size(max(0, end - replayed))}" if end and replayed else ""
-        running = said.get("state") == "running"
-        role = role if running else "-"
-        recovery = "" if running else (recoveries or {}).get(peer.name, "")
-        state = CRASH_RECOVERY if recovery else state
-        found.rows.append((peer.name, card.where(peer), role, state, timeline, lag))
-        if not running:
-            down = Finding(f"PostgreSQL of {peer.name} does not run: {state}", DOWN)
-            found.problems.append(_recovering(peer.name, recovery) if recovery else down)
-        elif not leads and leader and peer.name not in streams:
-            found.add(DOWN, f"{peer.name} does not stream from the leader")
-    tags = {name: (one.get("tags") or {}).get(COLLATIONS_TAG) for name, one in told.items()}
-    found.problems += [sorts_differently(one, ANY_FILE) for one in tags if tags[one] == DIFFERENT]
-    return found
+        replayed_to = page.get("xlog", {}).get("replayed_location")
+        lag = f"lag {format_size(max(0, end - replayed_to))}" if end and replayed_to else ""
+        role = role if machine.patroni.state == "running" else "-"
+        rows.append((peer.name, card.where(peer), role, verdict(machine).state, timeline, lag))
+    cluster = ClusterFacts(
+        card.stack,
+        paused=any(page.get("pause") for page in pages.values()),
+        synchronous=card.synchronous or card.strict,
+        strict=card.strict,
+        has_standby=bool(confirming) if leader else NOT_ASKED,
+        follows=follows,
+        receives_wal=leaders[0].patroni.streams if leader else NOT_ASKED,
+    )
+    tags = {name: (page.get("tags") or {}).get(COLLATIONS_TAG) for name, page in pages.items()}
+    differing = (sorts_differently(name, ANY_FILE) for name in tags if tags[name] == DIFFERENT)
+    return Section(
+        rows, replace(_reporting(*differing), machines=tuple(machines), clusters=(cluster,))
+    )
 
 
-def _succession(card: Card) -> Section:
-    """For whom the cluster waits, and who could not take over. Another section tells of etcd."""
+def _agents(card: Card) -> Section:
+    """What the cluster's agents know, and for whom it waits. Another section tells of etcd."""
     settings = json.loads(text_of(card.files["agent"]))
-    member, section = member_from(settings["member"]), Section()
+    member = member_from(settings["member"])
+    awaited: tuple[str, ...] = ()
     if (view := read_view(member)) is None:
-        return section
+        return Section()
     if task := settings["tasks"].get("succession"):
         awaited = ask_awaited(member, view, roster_from(task["roster"]))
-        section.problems += waiting_problems(awaited, ANY_FILE)
-    for key in view.keys:  # Patroni's own key has expired if it hangs, or cannot start
-        presence = (key.startswith(PRESENCE_KEYS) and stored_json(view.keys, key)) or {}
-        if reasons := takeover_problems(presence.get("tasks", {})):
-            section.problems.append(takeover_problem(key.removeprefix(PRESENCE_KEYS), reasons))
-    return section
+    machines, reported = [], []
+    for peer in card.members:
+        # Patroni's own key has expired if it hangs, or cannot start.
+        tasks = (stored_json(view.keys, PRESENCE_KEYS + peer.name) or {}).get("tasks", {})
+        report = agent_report(tasks, takeover_problems(tasks))
+        machines.append(MachineFacts(peer.name, agent=report))
+        if tasks and peer != card.own:
+            reported += aged_findings(stored_json(view.keys, FINDING_KEYS + peer.name))
+    if view.leader != card.own.name:
+        reported += aged_findings(stored_json(view.keys, LEADER_FINDINGS_KEY))
+    cluster = ClusterFacts(card.stack, awaited=awaited)
+    return Section([], Facts(tuple(machines), (cluster,), reported=tuple(reported)))
 
 
 def _sql(card: Card, database: str, statements: str) -> str:
@@ -214,10 +254,9 @@ def _standalone(card: Card) -> Section:
     try:
         version = _sql(card, "postgres", "SHOW server_version")
     except OSError as error:
-        if recovery := crash_recovery(card.folders[0]):
-            return Section([(*own, CRASH_RECOVERY)], [_recovering(card.own.name, recovery)])
-        problem = Finding(f"PostgreSQL of {card.own.name} does not answer: {error}", DOWN)
-        return Section([(*own, "no answer")], [problem])
+        cause = _recovering(crash_recovery(card.folders[0]))
+        machine = _machine(card, card.own.name, STANDALONE, Unknown(str(error)), cause=cause)
+        return Section([(*own, verdict(machine).state)], Facts((machine,)))
     return Section([(*own, "running", f"version {version.split()[0]}")])
 
 
@@ -231,13 +270,10 @@ def _checks(card: Card) -> Section:
             raise Failure(f"PostgreSQL of {card.own.name} did not answer in time") from None
 
     try:
-        facts = ServerReader().facts(lambda database: nullcontext(partial(ask, database)))
+        inside = ServerReader().facts(lambda database: nullcontext(partial(ask, database)))
     except OSError as error:
         return Section([(f"not checked: {error}",)])
-    free = min((shutil.disk_usage(one).free for one in card.folders), default=None)
-    found = server_findings(CheckedServer(card.own.name, facts, ANY_FILE, free))
-    notes: list[Sequence[str]] = [("note:", one) for one in found if one.severity is NOTICE]
-    return Section(notes, [finding for finding in found if finding.severity is not NOTICE])
+    return Section([], Facts((MachineFacts(card.own.name, inside=inside),)))
 
 
 def _etcd(card: Card) -> Section:
@@ -248,60 +284,68 @@ def _etcd(card: Card) -> Section:
         login = _agent_member(card)["etcd"]
         tls, places = Tls(**login["tls"]), login["endpoints"]
     names = {one.place: (one.name, card.where(one)) for one in card.peers}
-    found, serving = Section(), 0
-    for place, state in zip(places, ask_all(partial(etcd_state, tls=tls), places, 2 * ASK_SECONDS)):
+
+    def ask(place: str) -> tuple[EtcdState, Any]:
+        state, url = etcd_state(place, tls), f"https://{place}/health"
+        # Without a leader, that page takes seconds.
+        return state, web_request(url, tls, timeout=ASK_SECONDS)[1] if state.has_leader else {}
+
+    rows: list[Sequence[str]] = []
+    machines, has_leader = [], False
+    for place, answer in zip(places, ask_all(ask, places, 2 * ASK_SECONDS)):
         name, address = names.get(place, (place, ""))
-        if isinstance(state, Exception):
-            found.rows.append((name, address, "no answer"))
-            found.add(DOWN, f"{name} does not answer: {why_not(state)}")
+        if isinstance(answer, Exception):
+            rows.append((name, address, "no answer"))
+            machines.append(_machine(card, name, ETCD_KIND, answer))
             continue
-        serving += state.has_leader
+        state, page = answer
+        has_leader |= state.has_leader
         role = "leader" if state.leads else "follower" if state.has_leader else "no leader"
-        found.rows.append((name, address, role, format_size(state.size)))
-        if state.size > ETCD_SHARE * state.quota > 0:
-            used = f"{format_size(state.size)} of {format_size(state.quota)}"
-            found.add("etcd_space", f"{name} uses {used}")
-    if not serving:
-        found.problems.insert(0, Finding("etcd has no quorum, so there is no failover", "quorum"))
-    return found
+        rows.append((name, address, role, format_size(state.size)))
+        health = etcd_answer(page if isinstance(page, dict) else {})
+        machines.append(_machine(card, name, ETCD_KIND, health, space=(state.size, state.quota)))
+    return Section(
+        rows, Facts(tuple(machines), etcd=(EtcdFacts(is_readable=has_leader or NOT_ASKED),))
+    )
 
 
 def _balancers(cards: list[Card]) -> Section:
     """This host's by its admin socket; of others only the port, which a firewall may hide."""
-    here = {card.own.name: card for card in cards}
+    here, card = {card.own.name: card for card in cards}, cards[0]
 
-    def ask(peer: Peer) -> Section:
+    def ask(peer: Peer) -> tuple[str, BalancerAnswer]:
         if peer.name in here:
-            return balancer_section(peer, haproxy_rows(here[peer.name].files["socket"]))
+            return balancer_state(haproxy_rows(here[peer.name].files["socket"]))
         socket.create_connection((peer.address, peer.port), ASK_SECONDS).close()
-        return Section([(peer.name, peer.address, f"port {peer.port} is open")])
+        return f"port {peer.port} is open", BalancerAnswer()
 
-    found, peers = Section(), [one for one in cards[0].peers if one.kind == BALANCER]
+    rows: list[Sequence[str]] = []
+    machines, peers = [], [peer for peer in card.peers if peer.kind == BALANCER]
     for peer, said in zip(peers, ask_all(ask, peers, 2 * ASK_SECONDS)):
-        if isinstance(said, Section):
-            found.rows += [(peer.name, cards[0].where(peer), *row[2:]) for row in said.rows]
-            found.problems += said.problems
-            continue
-        found.rows.append((peer.name, cards[0].where(peer), f"no answer: {why_not(said)}"))
-        if peer.name in here or isinstance(said, ConnectionRefusedError):
+        state, answer = (
+            (f"no answer: {why_not(said)}", None) if isinstance(said, Exception) else said
+        )
+        rows.append((peer.name, card.where(peer), state))
+        if answer is None and (peer.name in here or isinstance(said, ConnectionRefusedError)):
             why = "" if peer.name in here else ": it is down, or has no leader to lead them to"
-            found.add(DOWN, f"{peer.name} takes no connections{why}")
-    return found
+            machines.append(
+                _machine(card, peer.name, BALANCER_KIND, Unknown(f"it takes no connections{why}"))
+            )
+        elif answer is not None:
+            machines.append(_machine(card, peer.name, BALANCER_KIND, answer))
+    return Section(rows, Facts(tuple(machines)))
 
 
-def balancer_section(peer: Peer, rows: Sequence[Mapping[str, str]]) -> Section:
-    """Where HAProxy sends writes and reads."""
-    parts, problems = [], []
-    for proxy, what in (("primary", "writes"), ("read_only", "reads")):
-        own = {one["svname"]: one for one in rows if one["pxname"] == proxy}
-        if "BACKEND" in own:
-            sessions = own.pop("BACKEND")["scur"]
-            used = {name: row for name, row in own.items() if row.get("weight") != "0"}
-            up = [name for name, row in used.items() if row["status"].startswith("UP")]
-            parts.append(f"{what} to {', '.join(up) or 'no server'} ({sessions} open)")
-            if proxy == "primary" and not up:
-                problems.append(Finding(f"{peer.name} has no server for writes", DOWN))
-    return Section([(peer.name, peer.address, "; ".join(parts))], problems)
+def balancer_state(rows: Sequence[Mapping[str, str]]) -> tuple[str, BalancerAnswer]:
+    """Where HAProxy sends writes and reads, by its statistics."""
+    sessions = {row["pxname"]: row["scur"] for row in rows if row["svname"] == "BACKEND"}
+    parts = (
+        f"{what} to {', '.join(servers_in_use(rows, proxy)) or 'no server'}"
+        f" ({sessions[proxy]} open)"
+        for proxy, what in (("primary", "writes"), ("read_only", "reads"))
+        if proxy in sessions
+    )
+    return "; ".join(parts), BalancerAnswer(len(servers_in_use(rows, "primary")))
 
 
 def _backups(card: Card, repository: str = "") -> Section:
@@ -314,7 +358,14 @@ def _backups(card: Card, repository: str = "") -> Section:
     survey = json.loads(done.stdout.splitlines()[-1])["answer"]
     if not (leads or survey["error"]) and _follows(card):
         return Section([("none are taken while the cluster follows another site",)])
-    return backups_section(survey, leads=leads)
+    has_second = "second repository" in card.files
+    name = repository or (FIRST if has_second else "")
+    queue = _limits(card)[name or FIRST]["queue"]
+    return backups_section(survey, leads=leads, target=card.target, repository=name, queue=queue)
+
+
+def _limits(card: Card) -> Limits:
+    return card.backup_limits or _USUAL_LIMITS
 
 
 def _follows(card: Card) -> bool:
@@ -325,100 +376,99 @@ def _follows(card: Card) -> bool:
     return False
 
 
-def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:
-    """From the backup program's `Survey`. A standby keeps WAL until the leader has archived it."""
-    found, stanza = Section(), survey["stanza"] or {}
-    if error := survey["error"] or stanza.get("unreadable"):
-        found.rows.append(("the repository is unavailable",))
-        found.add(BACKUPS, f"the backup repository is unavailable: {error}")
-    elif stanza["taken"]:
-        newest = stanza["taken"][-1]
-        made = f"the newest is {newest['label']}, {_ago(newest['end'])}"
-        found.rows.append((f"{len(stanza['taken'])} in the repository; {made}",))
-    else:
-        found.rows.append(("none yet",))
-        found.add(BACKUPS, "there is no backup yet")
-    if leads and survey["waiting_seconds"] > LATE_WAL:
-        since = _ago(time.time() - survey["waiting_seconds"])
-        found.add(BACKUPS, f"{survey['waiting']} WAL files are not archived, the oldest {since}")
-    if any(one["end"] is None for one in survey["holes"]):
-        found.add(BACKUPS, "the WAL archive has a gap after the newest backup")
-    if survey["failed"]:
-        found.add(BACKUPS, f"the last backup failed: {survey['failed']['said']}")
-    if expiry := survey.get("expiry"):
-        found.add(BACKUPS, f"old backups cannot be removed: {expiry['said']}")
+def backups_section(
+    survey: Mapping[str, Any],
+    *,
+    leads: bool,
+    target: str = "this server",
+    repository: str = "",
+    queue: int = USUAL_BACKUPS["queue"],
+) -> Section:
+    """From the backup program's `Survey`. The schedule and the WAL are the leader's matter."""
+    taken = (survey["stanza"] or {}).get("taken", ())
+    rows: list[Sequence[str]] = [
+        ("the repository is unavailable" if survey["error"] else "none yet",)
+    ]
+    if taken:
+        newest = f"the newest is {taken[-1]['label']}, {_ago(taken[-1]['end'])}"
+        rows = [(f"{len(taken)} in the repository; {newest}",)]
     if skipped := survey.get("not_checked"):
-        found.rows.append((f"not checked {_ago(skipped['at'])}: {skipped['said']}",))
-    if survey["check"] and (not survey["check"]["ok"] or survey["check"].get("damaged")):
-        found.add(BACKUPS, f"the last check of a backup failed: {survey['check']['said']}")
-    return found
+        rows.append((f"not checked {_ago(skipped['at'])}: {skipped['said']}",))
+    if not leads:
+        own = ("waiting", "waiting_seconds", "dropped", "schedule_idle", "backup_idle")
+        survey = {**survey, **dict.fromkeys(own, 0)}
+    return Section(rows, Facts(backups=(answered_backups(target, repository, survey, queue),)))
 
 
 def _services(cards: list[Card]) -> Section:
-    found = Section()
+    rows: list[Sequence[str]] = []
+    machines = []
     for card in cards:
-        for service in map(ServiceState.shown, unit_states(card.units)):
-            unit, remarks = card.units[service.name], []
-            if service.state == RUNNING:
-                remarks.append(f"started {_ago(time.time() - service.uptime)}")
-            elif service.is_disabled:
-                found.add(
-                    DOWN,
-                    f"{unit} was stopped on purpose, as by `pgstead stop` or `pgstead maintenance`:"
-                    " ask before you start it",
+        services = list(map(ServiceState.shown, unit_states(card.units)))
+        for service in services:
+            remarks = (
+                [f"started {_ago(time.time() - service.uptime)}"]
+                if service.state == RUNNING
+                else []
+            )
+            remarks += [f"restarts: {service.restarts}"] if service.restarts else []
+            rows.append((service.name, service.state, card.units[service.name], ", ".join(remarks)))
+        if down := [service for service in services if service.state != RUNNING]:
+            hint = f"see `pgstead-host logs {down[0].name}`"
+            if on_purpose := [card.units[each.name] for each in down if each.is_disabled]:
+                hint = (
+                    f"{', '.join(on_purpose)} was stopped on purpose, as by `pgstead stop` or"
+                    " `pgstead maintenance`: ask before you start it"
                 )
-            else:
-                see = f"see `pgstead-host logs {service.name}`"
-                found.add(DOWN, f"{card.own.name}: {service}", see)
-            if service.restarts:
-                remarks.append(f"restarts: {service.restarts}")
-            found.rows.append((service.name, service.state, unit, ", ".join(remarks)))
-    return found
+            cause = Cause("; ".join(map(str, down)), hint=hint, is_down=True)
+            machines.append(_machine(card, card.own.name, "", NOT_ASKED, cause=cause))
+    return Section(rows, Facts(tuple(machines)))
 
 
 def _virtual_ip(cards: list[Card]) -> Section:
     """Only a load balancer is sure to be in the address's network."""
-    found, known = Section(), cards[0].virtual_ips
+    rows: list[Sequence[str]] = []
+    problems, known = [], cards[0].virtual_ips
     for address in dict.fromkeys(known.values()):
         sharing = {
             one.name: one.address for one in cards[0].peers if known.get(one.name) == address
         }
         own = next((card.own.name for card in cards if card.own.name in sharing), None)
         if own is None:
-            found.rows.append(
-                (address, f"for its holder, run pgstead-host on {', '.join(sharing)}")
-            )
+            rows.append((address, f"for its holder, run pgstead-host on {', '.join(sharing)}"))
             continue
         holders = holders_of(address, own, sharing)
         if len(holders) != 1:  # it may be moving
             holders = holders_of(address, own, sharing)
         hosts = cards[0].hosts
         named = [f"{one} on {hosts[one]}" if one in hosts else one for one in holders]
-        found.rows.append((address, f"held by {' and '.join(named) or 'nobody'}"))
-        found.problems += holders_problem(address, named)
-    return found
+        rows.append((address, f"held by {' and '.join(named) or 'nobody'}"))
+        problems += holders_problem(address, named)
+    return Section(rows, _reporting(*problems))
 
 
 def _disks(cards: list[Card]) -> Section:
-    folders = [*(one for card in cards for one in card.folders), "/"]
-    found = Section()
-    for folder, disk in zip(folders, ask_all(os.statvfs, folders, ASK_SECONDS)):
-        if isinstance(disk, Exception):
-            found.rows.append((folder, why_not(disk)))
-            found.add(DISK, f"cannot read {folder}: {why_not(disk)}")
+    folders = [*(folder for card in cards for folder in card.folders), "/"]
+    rows: list[Sequence[str]] = []
+    disks, problems = {}, []
+    for folder, sizes in zip(folders, ask_all(os.statvfs, folders, ASK_SECONDS)):
+        if isinstance(sizes, Exception):
+            rows.append((folder, why_not(sizes)))
+            problems.append(Finding(f"cannot read {folder}: {why_not(sizes)}", DISK, key=""))
             continue
-        seen = disk_of(folder, disk)
-        found.rows.append((folder, f"{seen.percent}% used", f"{format_size(seen.free)} free"))
-        if seen.filling:
-            found.add(DISK, f"the disk of {folder} is {seen.percent}% full")
-        else:  # it may have run out of inodes
-            found.problems += shortages([seen], None)
+        disk = disks[mount_of(folder)] = disk_of(mount_of(folder), sizes)
+        rows.append((folder, f"{disk.percent}% used", f"{format_size(disk.free)} free"))
         if folder != "/":
+            disks.update((each.mount, each) for each in disks_of(folder))
             for old in (f"{glob.escape(folder)}.kept-*", f"{glob.escape(folder)}/*.kept-*"):
-                found.rows += [(one, "old data") for one in sorted(glob.glob(old))]
+                rows += [(place, "old data") for place in sorted(glob.glob(old))]
             discarded = sorted(glob.glob(f"{glob.escape(folder)}.discarded-wal/*"))
-            found.rows += [(place, "discarded WAL") for place in discarded]
-    return found
+            rows += [(place, "discarded WAL") for place in discarded]
+    card = next((card for card in cards if card.own.kind == POSTGRES), cards[0])
+    machine = _machine(
+        card, card.own.name, "", NOT_ASKED, disks=tuple(disks.values()), memory=free_memory()
+    )
+    return Section(rows, replace(_reporting(*problems), machines=(machine,)))
 
 
 def _events(card: Card) -> Section:
@@ -448,26 +498,35 @@ def _looks(cards: list[Card]) -> Iterator[tuple[str, Callable[[], Section]]]:
     server = kinds.get(POSTGRES)
     member = server if server and "patroni" in server.files else None
     etcd = kinds.get(ETCD) or member
-    if server:
-        yield POSTGRES, _as_its_user(_members, member) if member else partial(_standalone, server)
-        yield "Inside this host's server", partial(_checks, server)
-    else:
+    if IS_WHOLE:
+        yield from _of_server(server, member) if server else ()
+    if server is None:
         yield POSTGRES, partial(_away, cards, POSTGRES)
-    if member:
-        yield "Failover", _as_its_user(_succession, member)
     yield ETCD, _as_its_user(_etcd, etcd) if etcd else partial(_away, cards, ETCD)
     balancer = kinds.get(BALANCER, cards[0])
     yield "Load balancers", _as_its_user(lambda _: _balancers(cards), balancer)
     yield "Virtual IP", partial(_virtual_ip, cards)
-    if server and "backups" in server.files:
-        yield "Backups", _as_its_user(_backups, server)
-        if "second repository" in server.files:
-            second = partial(_backups, repository=SECOND)
-            yield backups_title("Backups", SECOND), _as_its_user(second, server)
+    if IS_WHOLE:
+        yield from _of_backups(server) if server else ()
     yield "Services on this host", partial(_services, cards)
     yield "Disks on this host", partial(_disks, cards)
     if server:
         yield "Agent on this host", _as_its_user(_events, server)
+
+
+def _of_server(server: Card, member: Card | None) -> Iterator[tuple[str, Callable[[], Section]]]:
+    yield POSTGRES, _as_its_user(_members, member) if member else partial(_standalone, server)
+    yield "Inside this host's server", partial(_checks, server)
+    if member:
+        yield "Agents", _as_its_user(_agents, member)
+
+
+def _of_backups(server: Card) -> Iterator[tuple[str, Callable[[], Section]]]:
+    if "backups" in server.files:
+        yield "Backups", _as_its_user(_backups, server)
+    if "second repository" in server.files:
+        second = partial(_backups, repository=SECOND)
+        yield backups_title("Backups", SECOND), _as_its_user(second, server)
 
 
 def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
@@ -476,26 +535,35 @@ def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
         yield "  " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip()
 
 
-def _rows_and_problems(title: str, look: Callable[[], Section]) -> tuple[object, object]:
+def _unchecked(title: str, why: str) -> Section:
+    return Section([("unknown",)], _reporting(Finding(f"{title}: {why}", UNCHECKED, key="")))
+
+
+def _rows_and_facts(title: str, look: Callable[[], Section]) -> tuple[object, object]:
     try:
         section = look()
     except Exception as error:  # noqa: BLE001 - the other sections still count
-        section = Section([("unknown",)], [Finding(f"{title}: {why_not(error)}", UNCHECKED)])
-    return section.rows, section.problems
+        section = _unchecked(title, why_not(error))
+    return section.rows, recorded(section.facts)
 
 
 def show_status(cards: list[Card]) -> int:
-    """Print it. The exit code is 1 if there is a problem."""
-    looks, problems = list(_looks(cards)), []
+    """Print it. The exit code is 1 if there is a problem or a warning."""
+    looks, parts = list(_looks(cards)), []
     print(f"Stack {cards[0].stack}, seen from {socket.gethostname()}", flush=True)
-    questions = [partial(_rows_and_problems, title, look) for title, look in looks]
+    questions = [partial(_rows_and_facts, title, look) for title, look in looks]
     for (title, _), answer in zip(looks, ask_isolated(questions, STATUS_SECONDS)):
-        late = Finding(f"{title}: no answer within {STATUS_SECONDS:g} s", UNCHECKED)
-        section = Section(*answer) if answer else Section([("unknown",)], [late])
+        section = _unchecked(title, f"no answer within {STATUS_SECONDS:g} s")
+        if answer:
+            section = Section(answer[0], replayed(answer[1]))
         if section.rows:
             print("", title, *_table(section.rows), sep="\n", flush=True)
-        problems += section.problems
+        parts.append(section.facts)
+    all_findings = findings(joined_facts(parts), _limits(cards[0]))
+    problems = [finding for finding in all_findings if finding.severity is not NOTICE]
+    if notices := [finding for finding in all_findings if finding.severity is NOTICE]:
+        print("", "Notes", *(f"  {notice}" for notice in notices), sep="\n")
     print("\nProblems" if problems else "\nNo problem is seen from this host.")
     for problem in problems:
-        print(f"  {problem}")
+        print(f"  {problem}" if problem.severity is PROBLEM else f"  warning: {problem}")
     return 1 if problems else 0

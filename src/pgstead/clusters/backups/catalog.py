@@ -13,10 +13,9 @@ from pgstead.agent.backups.listing import INFO_SECONDS
 from pgstead.agent.backups.repository_names import backups_title
 from pgstead.agent.health.backups import (
     backup_facts,
-    backup_finding,
-    backup_problems,
     backup_warnings,
 )
+from pgstead.agent.health.facts import BackupFacts
 from pgstead.agent.health.finding import Finding
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
@@ -34,7 +33,7 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.servers import Servers, StackView, every_server, follows
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.parallel import side_by_side
-from pgstead.spec.backup import Backup, backup_limits
+from pgstead.spec.backup import Backup
 from pgstead.waiting import waiting_for
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
@@ -320,28 +319,30 @@ def _best_first(target: Servers) -> Sequence[str]:
     return sorted(target.machines, key=lambda machine: machine != first)
 
 
-def condition(session: StackView) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
-    """How the backups are, a sentence for each target and repository, and what is wrong."""
+def read_condition(
+    session: StackView,
+) -> tuple[tuple[str, ...], tuple[BackupFacts, ...], tuple[Finding, ...]]:
+    """A sentence and the facts for each target and repository; the problems of etcd's snapshots."""
     settings = session.stack.backup
     assert settings is not None  # noqa: S101 - the caller looked
     sentences: list[str] = []
-    problems: list[Finding] = []
+    facts: list[BackupFacts] = []
     for target in servers(session):
         for found in _look_at_each(session, target, thorough=False):
             name = f"backups of {found.title}"
-            problem = partial(backup_finding, found.target, found.repository)
+            state = asdict(found)
+            facts.append(
+                BackupFacts(found.target, found.repository, state, found.error, found.follows)
+            )
             if found.error:
-                problems.append(problem(found.error))
-            elif found.follows:
+                continue
+            if found.follows:
                 earlier = f"; {restorable(found)}" if found.taken else ""
                 sentences.append(f"{name}: {NONE_WHILE_FOLLOWING}{earlier}")
             else:
                 sentences.append(f"{name}: {_in_words(found)}")
-            problems += (
-                problem(f"{name}: {words}", what) for what, words in _wrong(found, settings)
-            )
     etcd = etcd_snapshots.condition(session, settings)
-    return (*sentences, *etcd[0]), (*problems, *etcd[1])
+    return (*sentences, *etcd[0]), tuple(facts), tuple(etcd[1])
 
 
 def restorable(found: Backups) -> str:
@@ -371,12 +372,6 @@ def _in_words(found: Backups) -> str:
         return f"{restorable(found)}; not verified, since none was restored as a test"
     checked = f"; one was restored and checked on {shown(tried.at)}" if tried.ok else ""
     return f"{restorable(found)}{checked}"
-
-
-def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
-    """What is wrong: a word that stays the same, and a sentence."""
-    own = settings.of_each_repository().get(found.repository, settings)
-    return backup_problems(asdict(found), backup_limits(own), follows=found.follows)
 
 
 def warnings(found: Backups) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 
 from pgstead.agent.alerts.delivery import Recipient
@@ -20,6 +20,7 @@ from pgstead.membership import (
 from pgstead.modules import upgrades
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS
+from pgstead.modules.base import Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import call
 from pgstead.spec import Stack
@@ -30,15 +31,15 @@ CHECKS_TASK = "checks"
 
 
 def checks_task(site: Site) -> Task | None:
-    """It finds problems inside the server for the task `alerts`, if that has a recipient."""
-    if alerts_task(site) is None or not recipient_of(site.stack).listens:
+    """It finds problems inside the server. Only a recipient of them is worth a new machine."""
+    if site.context.unreachable and not (alerts_task(site) and recipient_of(site.stack).listens):
         return None
     return Task(CHECKS_TASK, "alerts/checks_task.py", checks_settings(site.machine, site.machines))
 
 
 def services_task(site: Site) -> Task | None:
     """It tells the task `alerts` why a server on its host is down. User data has no room for it."""
-    if checks_task(site) is None or site.context.in_user_data:
+    if not (alerts_task(site) and checks_task(site)) or site.context.in_user_data:
         return None
     watched = watched_by(site.machine, site.machines)
     beside = (machine for machine in watched if machine.address == site.machine.address)
@@ -60,18 +61,23 @@ def checks_settings(machine: Machine, machines: Sequence[Machine]) -> dict[str, 
 
 
 def alerts_task(site: Site) -> Task | None:
-    """On one computer, the machine `alerts` does this work."""
-    if site.stack.alerts is None or site.context.facts.shares_kernel:
+    """Without `alerts`, it only records problems. On one computer, the machine `alerts` sends."""
+    context = site.context
+    if context.facts.shares_kernel or (site.stack.alerts is None and context.unreachable):
         return None
-    settings = alerts_settings(site.stack, site.machine, site.machines)
+    hosts = host_names(site.stack, context, site.machines)
+    settings = alerts_settings(site.stack, site.machine, site.machines, hosts)
     program = "alerts/sites_task.py" if "other_site" in settings else "alerts/task.py"
     return Task(ALERTS_TASK, program, settings)
 
 
 def alerts_settings(
-    stack: Stack, machine: Machine, machines: Sequence[Machine]
+    stack: Stack,
+    machine: Machine,
+    machines: Sequence[Machine],
+    hosts: Mapping[str, str] | None = None,
 ) -> dict[str, object]:
-    """What the task on that machine needs to know, as JSON."""
+    """What the task on that machine needs to know, as JSON. `hosts` are by machine."""
     files = {one.path for one in machine.software.files}
     backups = None
     if stack.backup is not None and PROGRAM in files:
@@ -84,7 +90,9 @@ def alerts_settings(
         "stack": stack.name,
         "recipient": recipient_settings(stack),
         "machine": machine.name,
-        "machines": [_described(one) for one in watched_by(machine, machines)],
+        "machines": [
+            _described(each, (hosts or {}).get(each.name)) for each in watched_by(machine, machines)
+        ],
         "backups": backups,
         "rollback": call(upgrades.SERVICE, "look") if machine.fallback else None,
         "lost_slots": LOST,
@@ -92,10 +100,22 @@ def alerts_settings(
     }
 
 
+def host_names(stack: Stack, context: Context, machines: Sequence[Machine]) -> dict[str, str]:
+    """The name of each machine's host in the stack file, on the platform `hosts`."""
+    known = stack.platform.hosts if isinstance(stack.platform, HostsPlatform) else {}
+    hosts = {host.address: name for name, host in known.items()}
+    return {
+        machine.name: hosts[place]
+        for machine in (machines if hosts else ())
+        if (place := context.facts.dns_name(machine.address) or machine.address) in hosts
+    }
+
+
 def recipient_of(stack: Stack) -> Recipient:
-    """Where the alerts of a stack that has some go."""
+    """Where the alerts of a stack go."""
     alerts, platform = stack.alerts, stack.platform
-    assert alerts is not None  # noqa: S101 - the caller looked
+    if alerts is None:
+        return Recipient()
     return Recipient(
         alerts.command,
         reveal(alerts.webhook) or None,
@@ -135,7 +155,7 @@ def watched_by(machine: Machine, machines: Sequence[Machine]) -> Iterator[Machin
             yield one
 
 
-def _described(machine: Machine) -> dict[str, object]:
+def _described(machine: Machine, host: str | None) -> dict[str, object]:
     """`https` is a port that shows its certificate."""
     member = machine.membership
     own: dict[str, object] = {}
@@ -150,4 +170,6 @@ def _described(machine: Machine) -> dict[str, object]:
         own |= {"statistics": member.statistics_port is not None}
     elif isinstance(member, StandaloneServer):
         own = {"kind": "standalone", "postgres": member.port, "pooler": member.pooler_port}
+    if host:
+        own["host"] = host
     return {"machine": machine.name, "address": machine.peer_address, **own}

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 
+from pgstead.agent.common.user_data import WHOLE_ONLY
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.daemon.member import EtcdLogin, LocalMember, Tls
 from pgstead.connection import host_port
@@ -118,6 +119,7 @@ def agent_software(site: Site) -> Software:
     is_early = any(one.precedes_patroni for one in tasks)
     outlived = next((task.outlives for task in tasks if task.outlives), None)
     reloaded = OnChange.RELOAD
+    never = WHOLE_ONLY if isinstance(site.machine.membership, PatroniMember) else ""
     own = Software(
         packages=(Package("python3"),),
         directories=(
@@ -127,7 +129,7 @@ def agent_software(site: Site) -> Software:
             Directory(NOTES, mode=0o700, owner="postgres"),
         ),
         files=(
-            *installed_program(site.context, PROGRAM, *sources, service=AGENT),
+            *installed_program(site.context, PROGRAM, *sources, service=AGENT, never=never),
             File(
                 SETTINGS,
                 json.dumps(settings, indent=1) + "\n",

@@ -25,7 +25,9 @@ class Site:
 
     def units_of(self, machine: Machine) -> dict[str, str]:
         """The units of its services, by their names."""
-        prefix = unit_prefix(self.stack.name, machine.name) * self.context.facts.shares_host
+        prefix = (
+            unit_prefix(self.stack.name, machine.name) if self.context.facts.shares_host else ""
+        )
         names = (service.name for service in machine.software.services if not service.guest_only)
         return {name: unit_of(prefix + name) for name in names if name != AGENT}
 

@@ -1,4 +1,4 @@
-"""The status of one member: its role, its state, and why it is not healthy."""
+"""Asks one member and its host, and gives its row of the status with the facts behind it."""
 
 from __future__ import annotations
 
@@ -8,12 +8,27 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from pgstead import deadline
+from pgstead.agent.health.facts import (
+    NO_ANSWER,
+    NOT_ASKED,
+    BalancerAnswer,
+    EtcdAnswer,
+    Fact,
+    Listing,
+    MachineFacts,
+    PatroniAnswer,
+    PoolerQueues,
+    Running,
+    Unknown,
+    has_failed,
+)
+from pgstead.agent.health.verdicts import SILENT, STOPPED, verdict
 from pgstead.agent.postgres.work import CRASH_RECOVERY, LET_IT_FINISH, STARTING
 from pgstead.agent.services.states import FAILED
 from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
-from pgstead.clients.patroni import ClusterView
+from pgstead.clients.patroni import ClusterView, NodeStatus
 from pgstead.clients.postgres import Login, answers
 from pgstead.clusters import balancer, condition, services, work
 from pgstead.clusters.condition import Condition
@@ -45,13 +60,8 @@ _POWER_SECONDS = 5.0
 _TIMEOUT_SECONDS = 2.0
 """A question that took so long to fail has timed out; a refusal comes at once."""
 
-SILENT = "does not answer"
-_POOLER_IS_SILENT = "its connection pooler does not answer"
 SHUT_OUT = "allow_from shuts this computer out"
-STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
-NO_WRITES = "takes no writes"
-NO_SPACE = "no space"
 NO_DISK = "disk missing"
 HOST_IS_LATE = "no answer in time from its host or platform"
 AWAY = (STOPPED, MAINTENANCE, NO_DISK)
@@ -77,70 +87,79 @@ def member_status(machine: Machine, clusters: Clusters, view: StackView) -> Memb
     if isinstance(member, LoadBalancer):
         follows = clusters.patroni is not None and clusters.patroni.follows
         return _balancer(machine, member, view, STANDBY_LEADER if follows else "leader")
-    if isinstance(member, Watcher):
-        return MemberStatus(machine.name, "sentinel", "running", "")
-    if isinstance(member, AlertSender):
-        return MemberStatus(machine.name, "alerts", "running", "")
+    if isinstance(member, Watcher | AlertSender):
+        role = "sentinel" if isinstance(member, Watcher) else "alerts"
+        return _row(MachineFacts(machine.name, answer=Running()), role, "")
     return _standalone(machine, member)
 
 
+def _row(facts: MachineFacts, role: str, address: str) -> MemberStatus:
+    state, healthy, reason, is_silent = verdict(facts)
+    return MemberStatus(
+        facts.name,
+        role,
+        state,
+        address,
+        healthy=healthy,
+        reason=reason,
+        is_silent=is_silent,
+        facts=facts,
+    )
+
+
 def _etcd(machine: Machine, member: EtcdMember, role: str) -> MemberStatus:
-    """An etcd member: unhealthy if it does not answer or has no leader; needs no login."""
+    """It needs no login. The state of one that does not answer is `unhealthy` in every release."""
     client = EtcdClient([(member.address, member.client_port)], member.operator)
     health = client.health(member.address, member.client_port)
-    return MemberStatus(
-        machine.name,
-        f"etcd {role}".rstrip(),
-        "healthy" if health.ok else NO_SPACE if health.no_space else "unhealthy",
-        host_port(member.address, member.client_port),
-        healthy=health.ok,
-        reason=health.reason if health.alarmed else "",
+    answer = EtcdAnswer(health.ok, health.reason if health.alarmed else "", health.no_space)
+    address = host_port(member.address, member.client_port)
+    row = _row(MachineFacts(machine.name, answer=answer), f"etcd {role}".rstrip(), address)
+    return (
+        row if health.answered else replace(row, facts=MachineFacts(machine.name, answer=NO_ANSWER))
     )
 
 
 def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) -> MemberStatus:
-    """A Patroni member, as its cluster sees it.
-
-    The member itself must agree: the cluster still lists one that died a moment ago as healthy.
-    It also lists whoever holds the lock as a running leader, before its promotion has ended and
-    after it has stepped down. A member that is listed as down is not asked for its state, which
-    takes Patroni seconds to tell while PostgreSQL is down.
-    """
-    listed = view.member(member.name) if view else None
-    own = None if listed else status_of(member)
-    seen = listed if listed and api(member).answers() else None
-    if seen and seen.role == "leader" and seen.serves and not api(member).leads():
-        seen = replace(seen, state=NO_WRITES)
-    if seen and seen.serves and (state := _server_state(member)) != "running":
-        seen = replace(seen, state=state)
-    alone = f"{own.state}, without etcd" if own else SILENT
-    return MemberStatus(
-        machine.name,
-        seen.role.replace("_", " ") if seen else own.role if own else "patroni",
-        seen.state if seen else alone,
+    """A member that is listed as down is not asked for its state, which Patroni then tells late."""
+    listed, address = (
+        view.member(member.name) if view else None,
         host_port(member.address, member.port),
-        lag=seen.lag if seen else None,
-        timeline=seen.timeline if seen else None,
-        is_silent=not (seen or own),
-        pending_restart=bool(seen and seen.pending_restart),
-        healthy=bool(seen and seen.serves),
-        reason="it does not stream" if seen and seen.state == "running" and not seen.serves else "",
-        never_leads=bool(listed.tags.get(NEVER)) if listed else member.never_leads,
+    )
+    if listed is None:
+        own = status_of(member)
+        answer = _patroni_answer(own) if own else NO_ANSWER
+        facts = MachineFacts(machine.name, answer=answer, listing=Unknown("etcd does not list it"))
+        row = _row(facts, own.role if own else "patroni", address)
+        return replace(row, never_leads=member.never_leads)
+    never_leads = bool(listed.tags.get(NEVER))
+    if not api(member).answers():
+        row = _row(MachineFacts(machine.name, answer=NO_ANSWER), "patroni", address)
+        return replace(row, never_leads=never_leads)
+    waits = listed.role == "leader" and listed.serves and not api(member).leads()
+    facts = MachineFacts(machine.name, listing=Listing(listed.state, listed.serves, waits))
+    if listed.serves and not waits:
+        facts = replace(facts, answer=_patroni_answer(status_of(member)))
+    return replace(
+        _row(facts, listed.role.replace("_", " "), address),
+        lag=listed.lag,
+        timeline=listed.timeline,
+        pending_restart=listed.pending_restart,
+        never_leads=never_leads,
     )
 
 
-def _server_state(member: PatroniMember) -> str:
-    """Patroni says `unknown` if its query fails while it takes the server for running."""
-    own = status_of(member)
-    return own.state if own and own.state != "unknown" else SILENT
+def _patroni_answer(own: NodeStatus | None) -> PatroniAnswer:
+    if own is None:
+        return PatroniAnswer("unknown")
+    return PatroniAnswer(own.state, own.role, own.streams, own.watchdog_failed)
 
 
 def _balancer(
     machine: Machine, member: LoadBalancer, view: StackView, leader: str = "leader"
 ) -> MemberStatus:
     """A load balancer; where its `allow_from` shuts us out, it is asked on its machine."""
-    state, healthy, is_silent, up, pools = "running", True, False, 0, None
-    closed = balancer.shut_out(member) is not None
+    answer: Fact[BalancerAnswer] = BalancerAnswer()
+    closed, primaries = balancer.shut_out(member) is not None, 0
     if member.statistics_port:
         proxy = HaproxyClient(member.address, member.statistics_port, member.operator)
         try:
@@ -148,55 +167,41 @@ def _balancer(
         except ClientError:
             servers = balancer.servers(view.platform, machine.name) if member.allow_from else ()
             closed = closed or bool(servers)
-        up = sum(server.up for server in servers if server.proxy == PRIMARY)
-        healthy, is_silent = up == 1, not servers
-        state = (
-            f"to the {leader}" if healthy else f"{up} servers take writes" if servers else SILENT
-        )
-    if member.pooler_port is not None:
-        place = (member.address, member.pooler_port, POOLER, member.pooler_password)
-        try:
-            pools = pgbouncer.pools(Login(*place, member.operator.ca))
-            state = f"{state}; {pools}"
-        except ClientError:
-            if not closed:
-                state, healthy, is_silent = _POOLER_IS_SILENT, False, True
-    if closed and healthy:
-        state = f"{state}; {SHUT_OUT}"
-    address = host_port(member.address, member.port)
-    return MemberStatus(
-        machine.name,
-        "load balancer",
-        state,
-        address,
-        healthy=healthy,
-        reason=SHUT_OUT if closed and not healthy else "",
-        primaries=up,
-        is_silent=is_silent,
-        pools=pools,
+        primaries = sum(server.up for server in servers if server.proxy == PRIMARY)
+        answer = BalancerAnswer(primaries) if servers else NO_ANSWER
+    pools, pooler = _pooler(member, member.operator.ca)
+    facts = MachineFacts(
+        machine.name, answer=answer, pooler=NOT_ASKED if closed and not pools else pooler
     )
+    row = _row(facts, "load balancer", host_port(member.address, member.port))
+    parts = [f"to the {leader}" if primaries == 1 and row.healthy else row.state]
+    parts += [str(pools)] if pools else []
+    parts += [SHUT_OUT] if closed and row.healthy else []
+    reason = SHUT_OUT if closed and not row.healthy else row.reason
+    return replace(row, state="; ".join(parts), reason=reason, primaries=primaries, pools=pools)
+
+
+def _pooler(
+    member: LoadBalancer | StandaloneServer, ca: str
+) -> tuple[pgbouncer.Pools | None, Fact[PoolerQueues]]:
+    if member.pooler_port is None:
+        return None, NOT_ASKED
+    try:
+        pools = pgbouncer.pools(
+            Login(member.address, member.pooler_port, POOLER, member.pooler_password, ca)
+        )
+    except ClientError as error:
+        return None, Unknown(error.message)
+    return pools, PoolerQueues(tuple(pools.each), pools.most, pools.waits)
 
 
 def _standalone(machine: Machine, member: StandaloneServer) -> MemberStatus:
-    role = member.access.superuser
-    healthy = answers(Login(member.address, member.port, role.name, role.password, member.ca))
-    state, pools = "running" if healthy else SILENT, None
-    if healthy and member.pooler_port is not None:
-        login = Login(member.address, member.pooler_port, POOLER, member.pooler_password, member.ca)
-        try:
-            pools = pgbouncer.pools(login)
-            state = f"{state}; {pools}"
-        except ClientError:
-            state, healthy = _POOLER_IS_SILENT, False
-    return MemberStatus(
-        machine.name,
-        "standalone",
-        state,
-        host_port(member.address, member.port),
-        healthy=healthy,
-        pools=pools,
-        is_silent=not healthy,
-    )
+    role, address = member.access.superuser, host_port(member.address, member.port)
+    if not answers(Login(member.address, member.port, role.name, role.password, member.ca)):
+        return _row(MachineFacts(machine.name, answer=NO_ANSWER), "standalone", address)
+    pools, pooler = _pooler(member, member.ca)
+    row = _row(MachineFacts(machine.name, answer=Running(), pooler=pooler), "standalone", address)
+    return replace(row, state=f"{row.state}; {pools}", pools=pools) if pools else row
 
 
 def silent_member(machine: Machine) -> MemberStatus:
@@ -206,11 +211,9 @@ def silent_member(machine: Machine) -> MemberStatus:
         role, address = "etcd", host_port(member.address, member.client_port)
     elif isinstance(member, PatroniMember | LoadBalancer | StandaloneServer):
         roles = {PatroniMember: "patroni", LoadBalancer: "load balancer"}
-        role, address = (
-            roles.get(type(member), "standalone"),
-            host_port(member.address, member.port),
-        )
-    return MemberStatus(machine.name, role, SILENT, address, healthy=False, is_silent=True)
+        role = roles.get(type(member), "standalone")
+        address = host_port(member.address, member.port)
+    return _row(MachineFacts(machine.name, answer=NO_ANSWER), role, address)
 
 
 def with_power(
@@ -223,10 +226,16 @@ def with_power(
     try:
         power = Question(partial(view.platform.power, seen.machine), seconds).answer_or(None)
     except PgsteadError as error:  # unknown: assume that it is on
-        return replace(seen, reason=error.message)
+        return _out_of_reach(seen, error.message)
     if power is None:
-        return replace(seen, healthy=False, reason=HOST_IS_LATE)
+        return replace(_out_of_reach(seen, HOST_IS_LATE), healthy=False)
     return seen if power.on else replace(seen, state=STOPPED, lag=None, healthy=False)
+
+
+def _out_of_reach(seen: MemberStatus, reason: str) -> MemberStatus:
+    """Its platform does not answer for it. The host still lives if the server has answered."""
+    facts = seen.facts and replace(seen.facts, is_reached=not has_failed(seen.facts.answer))
+    return replace(seen, reason=reason, facts=facts)
 
 
 def with_missing_disk(seen: MemberStatus, machine: Machine, view: StackView) -> MemberStatus:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
@@ -11,12 +11,21 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from pgstead import deadline
-from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.agent.health.checks import shown_name
-from pgstead.agent.health.finding import DOWN, PASSWORD, PROBLEM, STACK_STOPPED, UNCHECKED, Finding
+from pgstead.agent.health.clusters import waiting_problems
+from pgstead.agent.health.facts import Cause, Facts, MachineFacts
+from pgstead.agent.health.finding import (
+    LEADERLESS,
+    PASSWORD,
+    PROBLEM,
+    STACK_STOPPED,
+    UNCHECKED,
+    Finding,
+)
+from pgstead.agent.health.records import recorded
+from pgstead.agent.health.rules import findings
+from pgstead.agent.health.verdicts import STOPPED
 from pgstead.clusters import virtual_ip
-from pgstead.clusters.condition import Condition
 from pgstead.clusters.groups import Groups, those_made, was_made
 from pgstead.clusters.patroni.succession import read_awaited
 from pgstead.clusters.postgres import problems as postgres_problems
@@ -34,15 +43,18 @@ from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 from pgstead.operations.session import Session, state_is_silent
 from pgstead.operations.status import sentinel_events
 from pgstead.operations.status.earlier_file import for_earlier_file
-from pgstead.operations.status.members import AWAY, HOST_IS_LATE, MAINTENANCE, STOPPED
-from pgstead.operations.status.problems import (
-    alike,
-    checked,
+from pgstead.operations.status.facts import with_insides, writes_are_waiting
+from pgstead.operations.status.members import AWAY, HOST_IS_LATE, MAINTENANCE
+from pgstead.operations.status.survey import (
+    Seen,
+    Views,
+    ask_patroni,
+    judged,
+    limits_of,
+    survey,
     unanswered_problems,
     unchecked_problem,
-    writes_are_waiting,
 )
-from pgstead.operations.status.survey import Seen, ask_patroni, survey
 from pgstead.platforms.base import HasHosts, Platform
 
 T = TypeVar("T")
@@ -80,7 +92,7 @@ def _status(
         parts[what] = Question(question)
         return parts[what]
 
-    patroni = ask_patroni(session.machines)
+    patroni = ask_patroni(groups)
     own = ask("the state", lambda: tuple(_state_problems(session)))
     events = ask("the sentinel's events", partial(sentinel_events.events, session, SHOWN_EVENTS))
     server_facts = cut_off = importing = sites = settings = alerts = None
@@ -91,7 +103,7 @@ def _status(
         importing = ask("the import", partial(_import_progress, session))
         sites = ask(
             "the link to the other site",
-            lambda: site_links.look(groups, patroni.answer_or(None), session.file),
+            partial(_site_links, session, groups, patroni),
         )
         settings = ask("roles and settings", partial(_settings_problems, session, groups))
         alerts = ask("the alerts", partial(_alerts, session))
@@ -104,30 +116,29 @@ def _status(
     seen = survey(
         _as_created(session), groups, patroni, known, conditions=conditions, causes=conditions
     )
-    seen = _with_hosts(_with_uncreated(_with_maintenance(seen, session.resting), session), session)
-    writes_wait = Question(
-        partial(writes_are_waiting, session.machines, seen.patroni, seen.members)
+    members = _with_hosts(
+        _with_uncreated(_with_maintenance(seen.members, session), session), session
     )
+    seen = judged(replace(seen, members=members), session)
+    writes_wait = Question(partial(_writes_wait, groups, seen))
     running = [member.machine for member in seen.members if member.healthy]
     of_settings = () if conditions else _why_nobody_leads(session, groups, seen)
-    findings = list(alike(seen.members, _disk_warnings)) if conditions else []
-    if server_facts:
-        answers = readers.again(server_facts.answer_or({}), groups, previous, running)
-        findings += checked(seen.members, answers, session.file)
+    answers = server_facts.answer_or({}) if server_facts else {}
+    answers = readers.again(answers, groups, previous, running)
+    facts = with_insides(seen.facts, seen.members, answers)
+    slow = _further_findings(facts, seen, session) if conditions else []
     if settings:
         of_settings, late = settings.answer_or(((), ()))
-        findings += _late_servers(
-            [name for name in late if name in running], findings, session.file
-        )
+        slow += _late_servers([name for name in late if name in running], slow, session.file)
     if cut_off:
-        findings += _cut_off_sentinels(cut_off.answer_or({}), seen.members, session.file)
+        slow += _cut_off_sentinels(cut_off.answer_or({}), seen.members, session.file)
     sending, unsent = alerts.answer_or(("", ())) if alerts else ("", ())
     links, of_sites = sites.answer_or(((), ())) if sites else ((), ())
     imports = importing.answer_or(()) if importing else ()
     virtual_ips, misplaced = _virtual_ips(holders, seen, session.file)
     lasting = (
         *of_sites,
-        *_failing(findings, of_settings),
+        *_failing(slow, of_settings),
         *seen.expiring,
         *of_settings,
         *seen.overdue,
@@ -152,20 +163,35 @@ def _status(
         writes_wait.answer_or(late=False),
         upgrade.answer_or(()) if upgrade else (),
         _postgresql_versions(programs),
-        notices=(*(found for found in findings if found.severity is not PROBLEM), *unchecked),
-        sites=links,
+        notices=(*(finding for finding in slow if finding.severity is not PROBLEM), *unchecked),
+        sites=tuple(links),
         imports=tuple(line for line in imports if not isinstance(line, Finding)),
         awaited=awaited,
         virtual_ips=virtual_ips,
+        facts=recorded(facts) if conditions else {},
     )
     if reported and reported.is_answered():
         report = _with_agents(session, report, reported.answer(), began)
     return report if earlier is None else _with_earlier(report, earlier)
 
 
-def _disk_warnings(_: MemberStatus, found: Condition) -> Iterable[Finding]:
-    """The warnings that alerts send too, unless a disk is a problem already."""
-    return () if any(disk.trouble for disk in found.disks) else found.warnings()
+def _further_findings(facts: Facts, seen: Seen, session: Session) -> list[Finding]:
+    """Those that a quick check does not repeat: the warnings, and what is inside the servers."""
+    known = {*seen.problems, *seen.overdue}
+    return [finding for finding in findings(facts, limits_of(session)) if finding not in known]
+
+
+def _site_links(
+    session: Session, groups: Groups, patroni: Views
+) -> tuple[Sequence[site_links.SiteLink], Sequence[Finding]]:
+    """A stack with a second site has one cluster."""
+    view = next((question.answer_or(None) for question in patroni.values()), None)
+    return site_links.look(groups, view, session.file)
+
+
+def _writes_wait(groups: Groups, seen: Seen) -> bool:
+    views = seen.views.items()
+    return any(writes_are_waiting(groups.patroni[name], view, seen.members) for name, view in views)
 
 
 class _CreatedStack(NamedTuple):
@@ -179,13 +205,13 @@ class _CreatedStack(NamedTuple):
 
 def _as_created(session: Session) -> StackView:
     """The stack without connection poolers that are only in its file so far."""
-    recorded = cache(session.state.recorded)  # once, and not at all without a pooler
+    resources = cache(session.state.recorded)  # once, and not at all without a pooler
 
     def made(machine: Machine) -> Machine:
         member = machine.membership
         if not isinstance(member, LoadBalancer | StandaloneServer) or member.pooler_port is None:
             return machine
-        known = recorded().get(f"machine.{machine.name}")
+        known = resources().get(f"machine.{machine.name}")
         values = known.values if known else {}
         services = {key for key, value in values.items() if key.startswith("service:") and value}
         if services and "service:pgbouncer" not in services:
@@ -197,51 +223,46 @@ def _as_created(session: Session) -> StackView:
     )
 
 
-def _is_down(problem: Finding, machines: Collection[str]) -> bool:
-    return problem.check == DOWN and problem.machine in machines
+Members = tuple[MemberStatus, ...]
 
 
-def _with_maintenance(seen: Seen, machines: Mapping[str, str]) -> Seen:
-    """Mark the machines in maintenance, and drop their problems: their host has one instead."""
-    off = {
-        member.machine
-        for member in seen.members
-        if member.machine in machines and not member.healthy
-    }
-    members = tuple(
+def _with_maintenance(members: Members, session: Session) -> Members:
+    """Mark the machines in maintenance. Their host has a problem in place of theirs."""
+    resting = session.resting
+    return tuple(
         replace(member, state=MAINTENANCE, lag=None, reason="", services_down=())
-        if member.machine in off
+        if member.machine in resting and not member.healthy
         else member
-        for member in seen.members
+        for member in members
     )
-    others = tuple(problem for problem in seen.problems if not _is_down(problem, off))
-    return replace(seen, members=members, problems=others)
 
 
-def _with_uncreated(seen: Seen, session: Session) -> Seen:
+def _with_uncreated(members: Members, session: Session) -> Members:
     """Report machines that `up` has yet to create as that, not as stopped."""
-    if not any(member.state == STOPPED for member in seen.members):
-        return seen
-    recorded = session.state.recorded()
-    new = {member.machine for member in seen.members if f"machine.{member.machine}" not in recorded}
-    uncreated = Finding("not created yet", DOWN, f"`pgstead up {session.file}` does that", key="")
-    problems = (
-        uncreated.on(problem.machine) if _is_down(problem, new) else problem
-        for problem in seen.problems
+    stopped = [member for member in members if member.state == STOPPED]
+    if len(stopped) in (0, len(members)):
+        return members
+    resources = session.state.recorded()
+    cause = Cause("not created yet", hint=f"`pgstead up {session.file}` does that", is_down=True)
+    return tuple(
+        member
+        if member.healthy or f"machine.{member.machine}" in resources
+        else replace(
+            member, facts=replace(member.facts or MachineFacts(member.machine), cause=cause)
+        )
+        for member in members
     )
-    return replace(seen, problems=tuple(problems))
 
 
-def _with_hosts(seen: Seen, session: Session) -> Seen:
+def _with_hosts(members: Members, session: Session) -> Members:
     """Add each machine's host, unless all run on the stack's only hypervisor."""
     if session.platform.kind == "local":
-        return seen
+        return members
     places = (record.place for record in session.state.recorded().values())
     hosts = {place.get("machine"): str(place["host"]) for place in places if "host" in place}
     if len(set(hosts.values())) == 1 and not isinstance(session.platform, HasHosts):
-        return seen
-    members = (replace(member, host=hosts.get(member.machine, "")) for member in seen.members)
-    return replace(seen, members=tuple(members))
+        return members
+    return tuple(replace(member, host=hosts.get(member.machine, "")) for member in members)
 
 
 def _with_site_lag(
@@ -301,17 +322,15 @@ def _virtual_ips(
     return addresses, (*virtual_ip.problems(addresses), *holders.keepalived_problems(healthy, file))
 
 
-def _failing(findings: Iterable[Finding], of_settings: Iterable[Finding]) -> list[Finding]:
-    """The problems among the findings, without the passwords that `up` repairs anyway."""
+def _failing(slow: Iterable[Finding], of_settings: Iterable[Finding]) -> list[Finding]:
+    """The problems among these, without the passwords that `up` repairs anyway."""
     repaired = {problem.key for problem in of_settings if problem.check == PASSWORD}
-    return [found for found in findings if found.severity is PROBLEM and found.key not in repaired]
+    return [each for each in slow if each.severity is PROBLEM and each.key not in repaired]
 
 
-def _late_servers(
-    machines: Iterable[str], findings: Iterable[Finding], file: Path
-) -> list[Finding]:
+def _late_servers(machines: Iterable[str], others: Iterable[Finding], file: Path) -> list[Finding]:
     """Problems of running servers that hang in a query, unless their checks failed too."""
-    failed = {finding.subject for finding in findings}
+    failed = {finding.subject for finding in others}
     text = "PostgreSQL runs, but did not answer a query in time"
     late = (
         Finding(text, UNCHECKED, f"see `pgstead logs {file} {name}`", key="").on(
@@ -389,7 +408,7 @@ def _settings_problems(
 
 
 def _why_nobody_leads(session: Session, groups: Groups, seen: Seen) -> tuple[Finding, ...]:
-    if seen.patroni is None or seen.patroni.leader is not None:
+    if all(view is None or view.leader for view in seen.views.values()):
         return ()
     return Question(lambda: tuple(_refused_logins(session, groups))).answer_or(())
 

@@ -3,27 +3,45 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 from types import MappingProxyType
 from typing import Any
 
 from pgstead.agent.certificates.presented import expiry_problems
-from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.facts import (
+    NO_ANSWER,
+    BackupFacts,
+    EtcdFacts,
+    Facts,
+    MachineFacts,
+    PatroniAnswer,
+    Reported,
+    has_failed,
+)
+from pgstead.agent.health.finding import BACKUPS, PROBLEM, UNCHECKED, Finding
+from pgstead.agent.health.rules import Limits, findings
 from pgstead.agent.postgres.work import CRASH_RECOVERY
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters import certificates, condition, services
+from pgstead.clusters.condition import Condition
 from pgstead.clusters.etcd.view import roles
-from pgstead.clusters.groups import Groups
+from pgstead.clusters.groups import Groups, PatroniScope, group
 from pgstead.clusters.servers import StackView
 from pgstead.deadline import Question
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import Machine
-from pgstead.membership import AlertSender, EtcdMember, PatroniMember, Watcher
+from pgstead.membership import AlertSender, EtcdMember, LoadBalancer, Watcher
 from pgstead.operations.results import MemberStatus
+from pgstead.operations.status.facts import (
+    cluster_facts,
+    failed_watchdogs,
+    machine_facts,
+    read_etcd_space,
+)
 from pgstead.operations.status.members import (
     HOST_IS_LATE,
     NO_DISK,
@@ -35,8 +53,8 @@ from pgstead.operations.status.members import (
     with_power,
     with_recovery,
 )
-from pgstead.operations.status.problems import failed_watchdogs, stack_problems, unanswered_problems
 from pgstead.operations.switchover import view_of
+from pgstead.spec.backup import backup_limits
 
 _CLUSTER_SHARE = 0.4
 """The share of the deadline for a cluster to describe itself. Its members are asked afterwards."""
@@ -46,15 +64,18 @@ _CAUSE_SHARE = 0.6
 
 _WITHOUT_API = (Watcher, AlertSender)
 
+Views = Mapping[str, Question[ClusterView | None]]
+
 
 @dataclass(frozen=True, slots=True)
 class Seen:
     """The result of asking all members of a stack once.
 
-    `patroni` is None if none of its members answers. `problems` are those of the members and, if
-    they were asked for, of the machines' conditions. `backups` has a sentence for each repository.
-    `overdue` are the problems of backups, and `expiring` those of certificates. `unanswered` has a
-    problem for each part that could not be checked by the caller's deadline.
+    `views` are by Patroni cluster, each None if none of its members answers; `patroni` is the
+    first. `problems` follow from the `facts`: those of the members and, if they were asked for, of
+    the machines' conditions. `backups` has a sentence for each repository. `overdue` are the
+    problems of backups, and `expiring` those of certificates. `unanswered` has a problem for each
+    part that could not be checked by the caller's deadline.
     """
 
     members: tuple[MemberStatus, ...]
@@ -64,6 +85,8 @@ class Seen:
     overdue: tuple[Finding, ...] = ()
     expiring: tuple[Finding, ...] = ()
     unanswered: tuple[Finding, ...] = ()
+    views: Mapping[str, ClusterView | None] = field(default_factory=dict)
+    facts: Facts = field(default_factory=Facts)
 
     def has(self, check: str) -> bool:
         """Whether that check has found one of its `problems`."""
@@ -82,17 +105,54 @@ def look(
     From those that are `known` it takes what is slow to find out: conditions and certificates, if
     it does not look at them, and whether a machine without an API is on.
     """
-    return survey(view, groups, ask_patroni(view.machines), known, conditions=conditions)
+    return survey(view, groups, ask_patroni(groups), known, conditions=conditions)
 
 
-def ask_patroni(machines: Iterable[Machine]) -> Question[ClusterView | None]:
-    return Question(partial(_patroni_view, machines), share=_CLUSTER_SHARE)
+def ask_patroni(groups: Groups) -> Views:
+    return {
+        name: Question(partial(_patroni_view, scope), share=_CLUSTER_SHARE)
+        for name, scope in groups.patroni.items()
+    }
+
+
+def judged(seen: Seen, view: StackView) -> Seen:
+    """With the problems that follow from its members, as they are now, and its other facts."""
+    machines = zip(view.machines, seen.members, strict=True)
+    facts = replace(
+        seen.facts, machines=tuple(machine_facts(*machine, view.file) for machine in machines)
+    )
+    problems = [
+        finding for finding in findings(facts, limits_of(view)) if finding.severity is PROBLEM
+    ]
+    return replace(
+        seen,
+        facts=facts,
+        problems=tuple(problem for problem in problems if problem.check != BACKUPS),
+        overdue=tuple(problem for problem in problems if problem.check == BACKUPS),
+    )
+
+
+def limits_of(view: StackView) -> Limits:
+    backup = view.stack.backup
+    repositories = backup.of_each_repository() if backup else {}
+    return {name: backup_limits(settings) for name, settings in repositories.items()}
+
+
+def unanswered_problems(parts: Mapping[str, Question[Any] | None]) -> tuple[Finding, ...]:
+    """A problem for each of these questions that was asked, and is not answered in time."""
+    return tuple(
+        unchecked_problem(what) for what, part in parts.items() if part and not part.is_answered()
+    )
+
+
+def unchecked_problem(what: str) -> Finding:
+    return Finding(f"{what} could not be checked: no answer in time", UNCHECKED)
 
 
 def survey(
     view: StackView,
     groups: Groups,
-    patroni: Question[ClusterView | None],
+    patroni: Views,
     known: Mapping[str, MemberStatus],
     *,
     conditions: bool,
@@ -105,37 +165,32 @@ def survey(
     presenting = Question(partial(certificates.look, view.machines if real else ()))
     etcd = Question(partial(_etcd_roles, groups), share=_CLUSTER_SHARE)
     trouble = Question(view.platform.trouble)
-    unable_to_lead = Question(lambda: failed_watchdogs(view.machines, patroni.answer_or(None)))
+    watchdogs = Question(partial(_failed_watchdogs, groups, patroni))
+    spaces = {
+        machine.name: Question(partial(read_etcd_space, machine.membership), share=_CAUSE_SHARE)
+        for machine in view.machines
+        if real and isinstance(machine.membership, EtcdMember)
+    }
 
     def read_member(machine: Machine) -> MemberStatus:
         before = known.get(machine.name)
         if before and isinstance(machine.membership, _WITHOUT_API):
             return before
-        is_etcd = isinstance(machine.membership, EtcdMember)
-        clusters = (
-            Clusters(None, etcd.answer_or({})) if is_etcd else Clusters(patroni.answer_or(None), {})
-        )
-        began = time.monotonic()
-        seen = Question(partial(member_status, machine, clusters, view)).answer_or(
-            silent_member(machine)
-        )
-        waited = time.monotonic() - began
-        if not seen.healthy or isinstance(machine.membership, _WITHOUT_API):
-            seen = with_power(seen, view, asked_conditions.get(machine.name))
+        if isinstance(machine.membership, EtcdMember):
+            clusters = Clusters(None, etcd.answer_or({}))
+        else:
+            clusters = Clusters(_view_for(machine, groups, patroni), {})
+        inside = asked_conditions.get(machine.name)
+        seen, waited = _ask_member(machine, clusters, view, inside)
         if conditions or (before is not None and before.state == NO_DISK):
             seen = with_missing_disk(seen, machine, view)
         if seen.healthy or seen.state == NO_DISK or seen.reason == HOST_IS_LATE:
             return seen
-        down = before.services_down if before else ()
-        if causes:
-            recovery = Question(partial(with_recovery, seen, machine, view), share=_CAUSE_SHARE)
-            asking = partial(services.down_on, view.platform, machine)
-            down = Question(asking, share=_CAUSE_SHARE).answer_or(())
-            if (recovering := recovery.answer_or(None)) and not down:
-                return recovering
-        elif before and before.state == CRASH_RECOVERY:
-            return replace(seen, state=before.state, reason=before.reason)
-        return with_cause(seen, down, waited)
+        return (
+            _with_asked_cause(seen, machine, view, waited)
+            if causes
+            else _with_known_cause(seen, before, waited)
+        )
 
     asked = [(machine, Question(partial(read_member, machine))) for machine in view.machines]
     answered = [question.answer_or(silent_member(machine)) for machine, question in asked]
@@ -149,19 +204,39 @@ def survey(
     presented = presenting.answer_or({})
     expiries = {name: member.certificate_expires for name, member in known.items()}
     expiries |= {name: datetime.fromtimestamp(valid.ends, UTC) for name, valid in presented.items()}
+    unable_to_lead = watchdogs.answer_or({})
+
+    def with_late_answers(member: MemberStatus) -> MachineFacts | None:
+        facts, name = member.facts, member.machine
+        if facts and name in unable_to_lead:
+            return replace(facts, answer=unable_to_lead[name])
+        if facts and name in spaces and not has_failed(facts.answer):
+            return replace(facts, space=spaces[name].answer_or(NO_ANSWER))
+        return facts
+
     members = tuple(
         replace(
             member,
+            facts=with_late_answers(member),
             condition=machine_conditions.get(member.machine),
             certificate_expires=expiries.get(member.machine),
         )
         for member in answered
     )
-    cluster = patroni.answer_or(None)
-    problems = tuple(
-        stack_problems(view, cluster, members, trouble.answer_or(""), unable_to_lead.answer_or(()))
+    views = {name: question.answer_or(None) for name, question in patroni.items()}
+    backup_lines, of_backups, snapshots = (
+        backups.answer_or(((), (), ())) if backups else ((), (), ())
     )
-    backup_lines, overdue = backups.answer_or(((), ())) if backups else ((), ())
+    others = list(snapshots)
+    if words := trouble.answer_or(""):
+        others.append(Finding(words, "platform", f"`pgstead up {view.file}` repairs this"))
+    facts = Facts(
+        clusters=tuple(cluster_facts(groups.patroni[name], views[name]) for name in views),
+        etcd=tuple(map(EtcdFacts, group(view.machines).etcd)),
+        backups=of_backups,
+        reported=tuple(map(Reported, others)),
+        file=str(view.file),
+    )
     expiring = tuple(expiry_problems(presented, view.file))
     parts: dict[str, Question[Any] | None] = {
         "the platform": trouble,
@@ -173,18 +248,67 @@ def survey(
             if member.healthy
         },
     }
-    return Seen(
-        members, cluster, problems, backup_lines, overdue, expiring, unanswered_problems(parts)
+    first = next(iter(views.values()), None)
+    seen = Seen(
+        members, first, (), backup_lines, (), expiring, unanswered_problems(parts), views, facts
     )
+    return judged(seen, view)
 
 
-def _patroni_view(machines: Iterable[Machine]) -> ClusterView | None:
-    members = [machine.membership for machine in machines]
-    patroni = [member for member in members if isinstance(member, PatroniMember)]
+def _ask_member(
+    machine: Machine, clusters: Clusters, view: StackView, inside: Question[Condition | None] | None
+) -> tuple[MemberStatus, float]:
+    """Its row, and the seconds that its server took."""
+    began = time.monotonic()
+    seen = Question(partial(member_status, machine, clusters, view)).answer_or(
+        silent_member(machine)
+    )
+    waited = time.monotonic() - began
+    if not seen.healthy or isinstance(machine.membership, _WITHOUT_API):
+        seen = with_power(seen, view, inside)
+    return seen, waited
+
+
+def _with_asked_cause(
+    seen: MemberStatus, machine: Machine, view: StackView, waited: float
+) -> MemberStatus:
+    recovery = Question(partial(with_recovery, seen, machine, view), share=_CAUSE_SHARE)
+    asking = partial(services.down_on, view.platform, machine)
+    down = Question(asking, share=_CAUSE_SHARE).answer_or(())
+    if (recovering := recovery.answer_or(None)) and not down:
+        return recovering
+    return with_cause(seen, down, waited)
+
+
+def _with_known_cause(
+    seen: MemberStatus, before: MemberStatus | None, waited: float
+) -> MemberStatus:
+    if before and before.state == CRASH_RECOVERY:
+        return replace(seen, state=before.state, reason=before.reason)
+    return with_cause(seen, before.services_down if before else (), waited)
+
+
+def _patroni_view(scope: PatroniScope) -> ClusterView | None:
     try:
-        return view_of(patroni) if patroni else None
+        return view_of(list(scope.members.values()))
     except NotReady:
         return None
+
+
+def _view_for(machine: Machine, groups: Groups, views: Views) -> ClusterView | None:
+    """That of a member's own cluster, or of the first one behind a load balancer."""
+    names = machine.membership.members if isinstance(machine.membership, LoadBalancer) else ()
+    for name, scope in groups.patroni.items():
+        if machine.name in scope.members or any(map(scope.machine_of, names)):
+            return views[name].answer_or(None)
+    return None
+
+
+def _failed_watchdogs(groups: Groups, views: Views) -> dict[str, PatroniAnswer]:
+    answers: dict[str, PatroniAnswer] = {}
+    for name, scope in groups.patroni.items():
+        answers |= failed_watchdogs(scope, views[name].answer_or(None))
+    return answers
 
 
 def _etcd_roles(groups: Groups) -> dict[str, str]:
@@ -196,10 +320,11 @@ def _etcd_roles(groups: Groups) -> dict[str, str]:
     return by_machine
 
 
-def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
-    """A sentence about each backup repository, and the backups' problems."""
+def _backups(
+    view: StackView,
+) -> tuple[tuple[str, ...], tuple[BackupFacts, ...], tuple[Finding, ...]]:
     if view.stack.backup is None or not view.platform.has_servers:
-        return (), ()
+        return (), (), ()
     from pgstead.clusters.backups import catalog  # noqa: PLC0415 - only for stacks that have some
 
-    return catalog.condition(view)
+    return catalog.read_condition(view)

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from pgstead import deadline
-from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.agent.health.clusters import waiting_problems
 from pgstead.agent.health.finding import DOWN, NOTICE, Finding
 from pgstead.clients.postgres import CONNECT_SECONDS
 from pgstead.clusters import condition, services, work
