@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
+from datetime import UTC, datetime
 from typing import Any
 
 import psycopg
@@ -77,6 +79,7 @@ def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     await_ready(stack)
     leader = stack.leader()
     first_timeline, earlier = timeline(production), len(hook.posted)
+    since = datetime.now(UTC).isoformat()
     deposed = f"deposed the leader {leader}"
 
     def alerts() -> list[str]:
@@ -90,6 +93,12 @@ def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     outage = production.ledger.longest_gap_since(began)
     assert reconnecting(lambda: timeline(production)) > first_timeline
     wait(lambda: bool(alerts()), deadline=120, what="the alert", error=lambda: str(hook.posted))
+    history = stack.run("history", "--since", since, "--format", "json")
+    (change,) = (entry for entry in json.loads(history.stdout) if entry["kind"] == "leader")
+    assert (change["former"], change["cause"]) == (leader, "host-lost")
+    assert 0 < change["outage"] <= outage + 1
+    assert f"could not ask {leader}" in history.stderr
+    assert any(change["text"] in each["text"] for each in hook.posted[earlier:])
 
     production.platform.power_on(stack, leader)
     production.await_equal_members()
@@ -97,6 +106,10 @@ def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     assert roles(status)[leader] != "leader"
     assert any(deposed in event["text"] for event in status["agent_events"])
     assert alerts() == ["event"]
+    assert roles(status)[change["leader"]] == "leader"
+    entries = stack.json("history", "--since", since)
+    assert [entry for entry in entries if entry["kind"] == "leader"] == [change]
+    assert [entry["machine"] for entry in entries if entry["kind"] == "reboot"] == [leader]
     production.assert_nothing_is_lost()
     assert outage < LONGEST_OUTAGE + production.cluster.get("timings", {}).get("stall", 0)
 
@@ -178,6 +191,12 @@ def a_second_operator_with_an_empty_home_switches_over(production: Production) -
         second.becomes_whole(120)
     assert first.leader() != leader
     assert first.json("history") == second.json("history")
+    entries = first.json("history", "--all")
+    command = next(entry for entry in entries if entry["kind"] == "command")
+    change = next(entry for entry in entries if entry["kind"] == "leader")
+    assert (command["command"], command["outcome"]) == ("switchover", "done")
+    assert (change["former"], change["cause"], change["by"]) == (leader, "planned", command["by"])
+    assert "done" in {entry["outcome"] for entry in entries if entry["kind"] == "backup"}
     production.assert_nothing_is_lost()
 
 

@@ -56,6 +56,12 @@ def test_the_leaders_host_hands_over_and_pooled_clients_get_no_error(
     assert '"confirmed"' in log
     assert clients.pooled_errors == []
     stack.becomes_whole(180)
+    entries = stack.json("history", "--all")
+    change = next(entry for entry in entries if entry["kind"] == "leader")
+    boot = next(entry for entry in entries if entry["kind"] == "reboot")
+    assert f"in place of {leader} on {host.name}: planned, since its host was" in change["text"]
+    assert boot["text"].startswith(f"{host.name}: the system booted, after a shutdown")
+    assert change["text"] in host.run("pgstead-host", "history").stdout
 
 
 def test_the_host_of_etcds_leader_leaves_postgresql_alone(lab: Lab, stack: Stack) -> None:

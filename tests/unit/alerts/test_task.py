@@ -16,8 +16,8 @@ import pytest
 from pgstead.agent.alerts import notifier, task
 from pgstead.agent.alerts.delivery import Recipient, Undelivered
 from pgstead.agent.alerts.machine_checks import CHECKED
-from pgstead.agent.alerts.news import Alert
-from pgstead.agent.alerts.notifier import Notes, request_for_test
+from pgstead.agent.alerts.news import Alert, Incident
+from pgstead.agent.alerts.notifier import Notes, Teller, request_for_test
 from pgstead.agent.daemon import keys
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.health.facts import NO_ANSWER, EtcdAnswer, MachineFacts, PatroniAnswer
@@ -394,6 +394,28 @@ def test_failovers_and_repairs_are_told_once(world: World) -> None:
     world.off, world.no_agent = set(), {2}
     world.run(30)
     assert world.news() == ["event"]
+
+
+@pytest.mark.parametrize("has_receiver", [True, False])
+def test_a_problem_is_put_on_the_timeline_once_and_so_is_its_end(
+    world: World, *, has_receiver: bool
+) -> None:
+    recipient = Recipient(**RECIPIENT) if has_receiver else Recipient()
+    teller = Teller("shop", recipient, world.folder / "notes", send=lambda *_: "ok")
+    incidents: list[Incident] = []
+    teller.clock, teller.record = lambda: world.now, incidents.append
+    began = world.now
+    for problems in [["the disk is full"]] * 30 + [[]] * 30:
+        teller.tell(problems)
+        world.now += 5
+    assert [(each.since, each.ended) for each in incidents] == [(began, 0), (began, began + 150)]
+
+
+def test_of_the_agents_only_the_sender_records_a_problem(world: World) -> None:
+    world.no_agent = {3}
+    world.run(200)
+    ((_, text),) = world.recorded
+    assert "db-3" in text
 
 
 def test_a_loss_that_a_command_accepted_is_told_once(world: World) -> None:

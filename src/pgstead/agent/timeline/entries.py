@@ -82,45 +82,40 @@ def _changes(records: Sequence[Record], commands: Sequence[Record]) -> Iterator[
         for promotion in promotions
         if not any(_is_same_change(promotion, change) for change in recorded)
     ]
+    sentinels_steps = [
+        record["at"]
+        for record in records
+        if record.get("topic") == SENTINEL and record.get("kind") == "decided"
+    ]
     leaders: dict[str, Record] = {}
     for change in sorted((*recorded, *unrecorded), key=moment):
         cluster = change.get("cluster", "")
         former = leaders.get(cluster, {})
         leaders[cluster] = change
-        if former.get("leader") == change.get("leader") and not change.get("former"):
-            continue  # a leader that is started again is promoted again
-        if change["topic"] == LEADER and (change.get("cause") or not former):
-            yield change
-            continue
+        if former.get("leader") == change.get("leader"):
+            continue  # it was promoted again after a restart, or its agent has recorded it late
         since = max(moment(change) - 2 * SAME_CHANGE_SECONDS, moment(former) if former else 0)
+        fenced = any(since < at <= moment(change) for at in sentinels_steps)
+        if change["topic"] == LEADER and (change.get("cause") or not former):
+            yield {**change, "fenced": fenced}
+            continue
+        command = command_at(moment(change), commands)
+        is_planned = command.get("chooses_leader") or command.get("command") == "switchover"
         yield {
             **change,
-            **_inferred_cause(moment(change), since, records, commands),
             "topic": LEADER,
+            "cause": PLANNED if is_planned else BY_SENTINEL if fenced else UNKNOWN,
+            "fenced": fenced,
             "former": former.get("leader", ""),
             "former_host": former.get("host", ""),
+            "command": command.get("command", ""),
+            "by": command.get("by", ""),
         }
 
 
 def _is_same_change(promotion: Record, change: Record) -> bool:
     is_same_member = all(promotion.get(name) == change.get(name) for name in ("cluster", "leader"))
     return is_same_member and abs(moment(promotion) - moment(change)) < SAME_CHANGE_SECONDS
-
-
-def _inferred_cause(
-    at: float, since: float, records: Sequence[Record], commands: Sequence[Record]
-) -> dict[str, Any]:
-    """From what the sentinel has decided `since` then, and from the command that ran."""
-    command = command_at(at, commands)
-    facts = {"command": command.get("command", ""), "by": command.get("by", "")}
-    if any(
-        record.get("topic") == SENTINEL and record.get("kind") == "decided"
-        for record in records
-        if since < record["at"] <= at
-    ):
-        return {**facts, "cause": BY_SENTINEL}
-    is_planned = command.get("chooses_leader") or command.get("command") == "switchover"
-    return {**facts, "cause": PLANNED if is_planned else UNKNOWN}
 
 
 def command_at(at: float, commands: Sequence[Record]) -> Record:
@@ -141,7 +136,7 @@ def _with_measured_outage(change: Record, commands: Sequence[Record]) -> Record:
 
 def _is_detail(record: Record, changes: Sequence[Record]) -> bool:
     """Whether it is only a step of a failover, or the entry of a change of leader says it too."""
-    if record.get("task") in _FAILOVER_TASKS and record.get("kind") == "decided":
+    if record.get("kind") == "decided":
         return True
     if record.get("task") not in _FAILOVER_TASKS and record.get("topic") != SERVER:
         return False
@@ -182,13 +177,10 @@ def _why(change: Record) -> str:
         HOST_LOST: f"{place} stopped answering",
         CRASHED: f"PostgreSQL crashed on {place}",
     }.get(cause, change.get("detail"))
-    if cause == UNKNOWN:
-        why = "cause unknown"
-    elif cause == BY_SENTINEL:
-        why = "the sentinel failed over"
-    else:
-        act = f"the agents deposed the leader {former}" if change.get("deposed") else ""
-        why = ", and ".join(filter(None, (failure, act or "Patroni failed over")))
+    act = "the sentinel failed over" if change.get("fenced") else "Patroni failed over"
+    if change.get("deposed"):
+        act = f"the agents deposed the leader {former}"
+    why = "cause unknown" if cause == UNKNOWN else ", and ".join(filter(None, (failure, act)))
     return f"{why} (during {command})" if command else why
 
 

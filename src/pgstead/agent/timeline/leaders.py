@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from pgstead.agent.common.wait import attempts
@@ -30,8 +30,11 @@ from pgstead.agent.timeline.writes import CRASH, STANDBY_SECONDS, STOPPED, WRITA
 
 Keys = Mapping[str, EtcdValue]
 
-_RENEWAL_SECONDS = 6.0
-"""An agent that runs renews its lease twice in this time."""
+_RENEWAL_SECONDS = 8.0
+"""An agent that runs renews its lease three times in this time."""
+
+_RAN_SECONDS = 120.0
+"""An agent's lease may end so long before that of its member's leader key."""
 
 _RECENT_SECONDS = 15.0
 """A leader may fail so long before another member's agent last sees it in etcd as the leader."""
@@ -45,13 +48,14 @@ class Sighting:
     """A member was seen to lead, with no switchover asked for.
 
     `request` is the revision of Patroni's key `failover`, which every switchover writes. `lease` is
-    that of the leader's agent, or 0.
+    the last one of the leader's agent, seen at `lease_at`; 0 if it had none.
     """
 
     leader: str
     at: float
     request: int
-    lease: int
+    lease: int = 0
+    lease_at: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -188,8 +192,10 @@ class LeaderChanges:
         cluster = cluster_state(keys)
         now = time.time()
         if leader and cluster and not cluster.failover:
-            lease = _agent_lease(keys, leader)
-            self._sightings[leader] = Sighting(leader, now, _request(keys), lease)
+            last = self._sightings.get(leader) or Sighting(leader, now, 0)
+            if lease := _agent_lease(keys, leader):
+                last = replace(last, lease=lease, lease_at=now)
+            self._sightings[leader] = replace(last, at=now, request=_request(keys))
         ordered = sorted(records, key=moment) if leader == me else []
         previous = next((each for each in reversed(ordered) if each.get("topic") == LEADER), {})
         if leader != me or previous.get("leader") == me:
@@ -223,16 +229,23 @@ class LeaderChanges:
         self._record({**facts, "follows": follows})
 
     def _has_fallen_silent(self, sighting: Sighting, keys: Keys) -> bool:
-        """Whether that leader's agent no longer renews the lease that it had."""
-        if not sighting.lease or _agent_lease(keys, sighting.leader) != sighting.lease:
-            return bool(sighting.lease)
-        least = self._etcd.seconds_left(sighting.lease)
+        """Whether that leader's agent ran until then, and no longer renews its lease.
+
+        One renewal proves nothing, since each election of etcd renews all leases.
+        """
+        if sighting.at - sighting.lease_at > _RAN_SECONDS:
+            return False
+        if _agent_lease(keys, sighting.leader) != sighting.lease:
+            return True
+        renewals = 0
+        before = self._etcd.seconds_left(sighting.lease)
         for _ in attempts(_RENEWAL_SECONDS, 0.4):
             left = self._etcd.seconds_left(sighting.lease)
-            if left > least or left < 0:
-                return left < 0
-            least = left
-        return True
+            renewals += left > before
+            before = left
+            if renewals > 1 or left < 0:
+                break
+        return renewals <= 1
 
     def _record(self, facts: Mapping[str, Any]) -> None:
         """What is `done` is sent as an alert."""
