@@ -106,7 +106,7 @@ def explained(evidence: Evidence, start: Record | None, now: float) -> dict[str,
 
 
 def _failures(evidence: Evidence) -> tuple[Record, Record]:
-    """The former leader's own record of its stop, and the last one of an agent that suspects it."""
+    """The former leader's own record of its stop, and the first of the agents that suspect it."""
     term = [record for record in evidence.records if record["at"] > moment(evidence.previous)]
     own = [
         record
@@ -115,8 +115,8 @@ def _failures(evidence: Evidence) -> tuple[Record, Record]:
     ]
     stop = own[-1] if own and own[-1].get("outcome") in (STOPPED, CRASH) else {}
     suspicions = [record for record in term if record.get("suspect") == evidence.former]
-    is_recent = suspicions and suspicions[-1]["at"] > evidence.led_at - _RECENT_SECONDS
-    return stop, suspicions[-1] if is_recent and evidence.sighting else {}
+    recent = (each for each in suspicions if each["at"] > evidence.led_at - _RECENT_SECONDS)
+    return stop, next(recent, {}) if evidence.sighting else {}
 
 
 def _choosing_command(evidence: Evidence, commands: Sequence[Record]) -> Record:
