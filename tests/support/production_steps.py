@@ -6,6 +6,7 @@ import json
 import re
 import time
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 import psycopg
@@ -64,6 +65,21 @@ def a_test_alert_comes_from_a_member(production: Production) -> None:
     assert (" on db" in output) == isinstance(production.platform, Hosts)
     assert [message["alert"] for message in hook.posted[earlier:]].count("test") == 1
     assert hook.called
+
+
+def a_slot_that_is_read_leaves_the_logs_quiet(production: Production) -> None:
+    stack, began = production.stack, datetime.now(UTC).isoformat()
+    standby, _ = production.await_equal_members()
+    position = partial(
+        execute, standby, "SELECT max(confirmed_flush_lsn) FROM pg_replication_slots"
+    )
+    before = position()
+    wait(lambda: position() != before, deadline=60, what="the standby to advance its slot")
+    assert "slot_advance" not in stack.run("logs", "--since", began).stdout
+    earlier = stack.run("logs", "--until", began, "-n", "50").stdout.splitlines()
+    moments = [datetime.fromisoformat(line[:23]).astimezone() for line in earlier]
+    assert len(moments) == 50
+    assert max(moments) <= datetime.fromisoformat(began)
 
 
 def timeline(production: Production) -> int:
@@ -204,6 +220,7 @@ HARMLESS = (
     the_pages_commands_end_with_fast_failover,
     status_and_timings_show_the_agents,
     a_test_alert_comes_from_a_member,
+    a_slot_that_is_read_leaves_the_logs_quiet,
 )
 STEPS = (
     *HARMLESS,

@@ -142,6 +142,12 @@ def test_a_log_is_followed_from_where_it_ended(monkeypatch: pytest.MonkeyPatch) 
     ]
 
 
+def test_a_log_is_read_backwards_from_a_moment() -> None:
+    shell = Shell(answers={"journalctl": [journal("two", "  more", "one", cursor="c1")]})
+    assert list(GuestReach(shell).logs("patroni", until=17.5)) == ["one", "two", "  more"]
+    assert {"--reverse", "--until=@18"} <= set(shell.asked[0])
+
+
 def test_following_a_log_can_be_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     def stop(seconds: float) -> None:
         raise KeyboardInterrupt
