@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -34,7 +35,9 @@ def test_a_report_is_private_and_needs_no_lock(stack: Stack) -> None:
     report = stack.folder / written["file"]
     assert report.stat().st_mode & 0o777 == 0o600
     text = report.read_text()
-    assert '"machine": "postgres-1"' in text
+    status = json.loads(text.partition("===== status =====")[2].partition("\n=====")[0])
+    assert "postgres-1" in [member["machine"] for member in status["members"]]
+    assert "postgres-1" in str(status["facts"])
     assert "command: " in text.partition("===== timeline")[2].partition("\n=====")[0]
     assert "\npgstead up " in text
     assert "pgstead history" not in text

@@ -136,9 +136,9 @@ def _ask_machines(
 ) -> None:
     def health() -> str:
         with deadline.within(SECONDS / 2):  # so that it still tells what did not answer
-            return json.dumps(
-                status_as_json(status(session)), indent=2, ensure_ascii=False, default=str
-            )
+            seen = status(session)
+        document = {**status_as_json(seen), "facts": seen.facts}
+        return json.dumps(document, indent=2, ensure_ascii=False, default=str)
 
     def events() -> str:
         with deadline.within(SECONDS - deadline.GRACE):
