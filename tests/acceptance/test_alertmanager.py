@@ -217,7 +217,7 @@ def test_the_documented_routes_lead_to_their_receivers(tmp_path: Path) -> None:
     for receiver, labels in (
         ("pager", ["alertname=PgsteadProblem", "severity=critical", "key=shop:leader"]),
         ("pager", ["alertname=PgsteadTest", "severity=critical", "key=shop:test:1"]),
-        ("chat", ["alertname=PgsteadProblem", "severity=critical", "key=shop:db:disk:/:filling"]),
+        ("chat", ["alertname=PgsteadProblem", "severity=warning", "key=shop:db:disk:/:filling"]),
         ("chat", ["alertname=PgsteadEvent", "severity=warning", "key=shop:event:db:1"]),
     ):
         argv = [program("amtool"), "config", "routes", "test", f"--config.file={file}", *labels]

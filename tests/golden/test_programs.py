@@ -108,7 +108,7 @@ class Laid:
 
     @contextmanager
     def running(self) -> Iterator[subprocess.Popen[bytes]]:
-        (service,) = self.machine.software.services
+        (service,) = (each for each in self.machine.software.services if each.name != "agent")
         log = self.folder / "log"
         with log.open("wb") as output:
             process = subprocess.Popen(

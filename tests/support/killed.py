@@ -79,9 +79,10 @@ def assert_whole(stack: Stack, machines: set[str]) -> None:
 def assert_no_orphan(stack: Stack, machines: set[str]) -> None:
     """Every process descends from the one supervisor, which has one child per machine.
 
-    And PostgreSQL, which Patroni lets go of and the supervisor takes: one per machine of its own.
+    A member also has its agent, and PostgreSQL, which Patroni lets go of and the supervisor takes.
     """
-    wanted = Family(sorted(m for m in machines if m.startswith("postgres-")), sorted(machines))
+    servers = sorted(machine for machine in machines if machine.startswith("postgres-"))
+    wanted = Family(servers, sorted((*machines, *servers)))
     seen: list[Family] = []
 
     def none() -> bool:

@@ -17,6 +17,7 @@ from pgstead.connection import host_port
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
+from pgstead.modules.agent.alerts import heartbeat_warnings
 from pgstead.modules.agent.software import agent_software, hook_settings, left_out
 from pgstead.modules.agent.tasks import Site
 from pgstead.modules.authorities import shared_with_roles, with_internal
@@ -346,6 +347,7 @@ def _with_agents(
                 " Use delivery reach."
             )
             machine = replace(machine, warnings=(*machine.warnings, warning))
+        machine = replace(machine, warnings=(*machine.warnings, *heartbeat_warnings(site)))
         return replace(one, machine=replace(machine, software=software), left_out=tuple(without))
 
     return [added(one) for one in built]

@@ -25,7 +25,7 @@ from pgstead.agent.alerts.news import told_events
 from pgstead.agent.alerts.notifier import Teller, Turn
 from pgstead.agent.alerts.succession import ask_awaited, read_view
 from pgstead.agent.common.process import log_line
-from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
+from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS, COMMAND_EVENTS_KEY
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.health.clusters import waiting_problems
@@ -55,6 +55,7 @@ from pgstead.agent.timeline.problems import archive_problem
 from pgstead.alerts import service
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import senders
+from pgstead.clusters.agents import etcd_of, read_keys
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, never
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
@@ -145,6 +146,7 @@ def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agent
     events = {}
     with suppress(OSError, ValueError):
         events = json.loads(Path(teller.file).with_name(COMMAND_EVENTS).read_bytes())
+    events |= agents.command_events() if agents else {}
     teller.tell(problems, {**events, **_new_leaders(view, groups)})
     with suppress(FileNotFoundError):
         request = Path(teller.file).with_name(ALERT_TEST).read_text(encoding="utf-8")
@@ -187,6 +189,15 @@ class Agents:
                 }
                 teller.notes = replace(teller.notes, known=own)
         return self.sending
+
+    def command_events(self) -> dict[str, Any]:
+        """What commands have left in etcd, for a stack whose agents do not send."""
+        events: dict[str, Any] = {}
+        for scope in self.groups.patroni.values():
+            with suppress(PgsteadError, ValueError):
+                keys = read_keys(etcd_of(self.groups, scope), scope, COMMAND_EVENTS_KEY) or {}
+                events |= json.loads(keys.get(COMMAND_EVENTS_KEY, "{}"))
+        return events
 
     def left_over(
         self, view: StackView, problems: Sequence[Finding], told: Container[str] = ()

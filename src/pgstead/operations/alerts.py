@@ -17,6 +17,7 @@ from pgstead.agent.health.finding import Finding
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import TEST_SECONDS, ClusterSender, Sender, senders
 from pgstead.clusters import agents
+from pgstead.clusters.agents import etcd_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.groups import PatroniScope
 from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
@@ -146,10 +147,11 @@ def note_accepted_loss(session: Session, command: str, scope: PatroniScope, loss
         return
     text = f"acknowledged commits may be lost, which --accept-loss has allowed: {loss}"
     event = {"at": time.time(), "kind": "done", "task": "failover", "text": text}
-    for sender in _senders(session):
-        if session.platform.kind == "local" or sender.machines == tuple(scope.members):
-            with suppress(PgsteadError):
-                sender.note_events(json.dumps({f"pgstead {command}": [event]}))
+    with suppress(PgsteadError):  # a sentinel reads etcd too
+        sender: Sender = ClusterSender(session.platform, scope, etcd_of(session.groups, scope))
+        if session.platform.kind == "local":
+            (sender,) = _senders(session)
+        sender.note_events(json.dumps({f"pgstead {command}": [event]}))
 
 
 def resolve_destroyed(session: Session) -> tuple[str, ...]:

@@ -65,7 +65,8 @@ class Alerts(Model):
     heartbeat: Annotated[Secret, checked_by(_http_url)] | None = Field(
         None,
         description="An address of a watchdog service. It gets a GET about once a minute while the "
-        "cluster has a leader. Best as ${env:NAME} or ${file:PATH}.",
+        "cluster has a leader; {cluster} in it stands for that cluster's name. Best as "
+        "${env:NAME} or ${file:PATH}.",
     )
 
     @model_validator(mode="after")

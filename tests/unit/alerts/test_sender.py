@@ -76,8 +76,12 @@ def test_a_command_and_a_webhook_get_a_key_for_each_line(tmp_path: Path) -> None
     problems, event = hook.posted
     assert (problems["text"], problems["alert"]) == (message.text, "problem")
     assert problems["problems"] == [
-        {"key": "shop:leader", "text": "Patroni has no leader"},
-        {"key": "shop:db:disk:/my:%24disk%2A", "text": "db: an error\nof two lines"},
+        {"key": "shop:leader", "text": "Patroni has no leader", "severity": "critical"},
+        {
+            "key": "shop:db:disk:/my:%24disk%2A",
+            "text": "db: an error\nof two lines",
+            "severity": "critical",
+        },
     ]
     assert (event["alert"], event["problems"]) == ("event", [])
 

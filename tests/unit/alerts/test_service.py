@@ -13,7 +13,7 @@ from pgstead.modules.agent.alerts import recipient_of
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.sentinel.service import StackLocation
-from pgstead.spec import Stack, loads
+from pgstead.spec import Stack, from_tree, loads
 from support.materials import FakeMaterials
 
 LOCATION = StackLocation("/var/lib/pgstead", "shop", "1234")
@@ -113,3 +113,18 @@ def test_what_is_refused_and_never_shown(alerts: str, words: str) -> None:
         shop(alerts=alerts)
     assert words in caught.value.message
     assert "secret" not in caught.value.message
+
+
+@pytest.mark.parametrize(("path", "is_warned"), [("ping", True), ("ping/{cluster}", False)])
+def test_servers_that_share_a_heartbeat_are_warned_of(path: str, *, is_warned: bool) -> None:
+    server = {"source": "postgres-server", "ca": "ca"}
+    tree = {
+        "name": "shop",
+        "platform": {"kind": "memory"},
+        "certificate_authorities": {"ca": {}},
+        "alerts": {"heartbeat": f"https://dog.example.org/{path}"},
+        "modules": {name: {**server, "name": name} for name in ("books", "orders")},
+    }
+    stack = from_tree(tree, folder=FILE.parent, environ={})
+    warnings = build(stack, Context(Facts("hosts"), FakeMaterials())).warnings
+    assert sum("books and orders call the same URL" in each for each in warnings) == is_warned

@@ -27,7 +27,10 @@ HOSTS = (1, 2, 3)
 RECIPIENT = {"webhook": "http://hook.example.org/x", "heartbeat": "http://dog.example.org/x"}
 MACHINES = [
     *({"machine": f"etcd-{one}", "kind": "etcd"} for one in HOSTS),
-    *({"machine": f"db-{one}", "kind": "patroni", "name": f"m{one}"} for one in HOSTS),
+    *(
+        {"machine": f"db-{one}", "kind": "patroni", "name": f"m{one}", "address": ""}
+        for one in HOSTS
+    ),
 ]
 
 
@@ -55,6 +58,7 @@ class World:
     sent: list[tuple[int, Alert]] = field(default_factory=list)
     recorded: list[tuple[str, str]] = field(default_factory=list)
     tries: int = 0
+    marks: dict[int, bool] = field(default_factory=dict)
     recipient: Mapping[str, Any] = field(default_factory=lambda: RECIPIENT)
     beats: list[int] = field(default_factory=list)
 
@@ -171,6 +175,12 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
         (task, "Seldom", lambda look, _: SimpleNamespace(latest=look, forget=lambda: None)),
         (task, "machine_findings", lambda _, settings, __: made.found.get(settings["machine"])),
         (task, "primary_findings", lambda *_: made.found.get("leading")),
+        (task, "mark_unsent", lambda member, fails: made.marks.update({member.host: fails})),
+        (
+            task,
+            "failing_senders",
+            lambda _, asked: {each for each in asked if made.marks.get(int(each[-1]))},
+        ),
         (task, "ending_soon", lambda *_: []),
         (notifier, "time", clock),
         (notifier, "threading", at_once),
@@ -356,6 +366,51 @@ def test_a_host_that_is_cut_off_says_one_thing_at_most(
     world.cut, world.no_webhook = set(), set()
     world.run(900)
     assert world.news() == [f"over {one}" for one in subjects]
+
+
+@pytest.mark.parametrize("failing", [{1}, {1, 2}])
+def test_without_etcd_the_next_member_sends_what_the_first_cannot(
+    world: World, failing: set[int]
+) -> None:
+    world.no_etcd, world.no_webhook = {2, 3}, failing
+    world.run(300)
+    assert {host for host, _ in world.sent} == {max(failing) + 1}
+    assert world.news() == ["problem etcd-2", "problem etcd-3", "problem quorum"]
+    world.no_etcd, world.no_webhook = set(), set()
+    world.run(1500)
+    assert world.news() == ["over etcd-2", "over etcd-3", "over quorum"]
+
+
+def test_a_warning_is_sent_as_one_by_any_member_and_again_if_it_gets_worse(world: World) -> None:
+    def severities(seconds: int) -> list[tuple[str, str]]:
+        world.sent.clear()
+        world.run(seconds)
+        incidents = ((sent, each) for _, sent in world.sent for each in sent.incidents)
+        return [(sent.kind, each.severity) for sent, each in incidents if "slot" in each.key]
+
+    world.found["db-3"] = {"problems": {"db-3 slot a": "unread"}, "warnings": ["db-3 slot a"]}
+    assert severities(100) == [("problem", "warning")]
+    assert "warning" not in json.loads(world.notes.text)["known"]["db-3 slot a"]
+    world.no_agent = {1}
+    assert severities(100) == []
+    world.found["db-3"]["warnings"] = []
+    assert severities(100) == [("problem", "critical")]
+    world.found["db-3"]["warnings"] = ["db-3 slot a"]
+    assert severities(100) == []
+    world.found["db-3"] = {"problems": {}}
+    assert severities(100) == [("over", "critical")]
+
+
+def test_each_cluster_calls_its_own_heartbeat(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    called: set[str] = set()
+    monkeypatch.setattr(
+        notifier, "call_heartbeat", lambda recipient: called.add(recipient.heartbeat)
+    )
+    world.recipient, world.agents = {"heartbeat": "http://dog.example.org/{cluster}"}, {}
+    world.run(60)
+    assert called == {"http://dog.example.org/shop"}
 
 
 def test_an_agent_that_alone_lacks_etcd_leaves_it_to_the_others(world: World) -> None:

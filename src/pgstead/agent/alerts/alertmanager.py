@@ -43,7 +43,10 @@ def postable_alerts(stack: str, message: Alert, now: float) -> Iterator[Posted]:
 
     def alert(name: str, incident: Incident, ends: float, prefix: str = "") -> Posted:
         labels = {"alertname": name, "stack": stack, "cluster": message.cluster}
-        labels |= {"key": incident.key, "severity": "warning" if name == _EVENT else "critical"}
+        labels |= {
+            "key": incident.key,
+            "severity": "warning" if name == _EVENT else incident.severity,
+        }
         return {
             "labels": {label: value for label, value in labels.items() if value},
             "annotations": {"summary": f"{stack}: {prefix}{incident.text}"},

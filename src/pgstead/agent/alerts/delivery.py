@@ -90,7 +90,10 @@ def deliver(recipient: Recipient, stack: str, message: Alert) -> str:
         for server in recipient.servers:
             _send_alerts(server, stack, message)
         return ""
-    problems = [{"key": problem.key, "text": problem.text} for problem in _problems_of(message)]
+    problems = [
+        {"key": problem.key, "text": problem.text, "severity": problem.severity}
+        for problem in _problems_of(message)
+    ]
     # Slack, Mattermost and others show `text`.
     body = {"text": message.text, "stack": stack, "alert": message.kind.value, "problems": problems}
     return _call_url("the webhook", recipient.webhook or "", body, recipient.proxy)
@@ -151,6 +154,7 @@ def _run_recipient(recipient: Recipient, command: str, stack: str, message: Aler
         "PGSTEAD_STACK": stack,
         "PGSTEAD_ALERT": message.kind.value,
         "PGSTEAD_KEYS": " ".join(problem.key for problem in _problems_of(message)),
+        "PGSTEAD_SEVERITIES": " ".join(problem.severity for problem in _problems_of(message)),
         "PGSTEAD_COMMAND": command,
     }
     argv = time_limited(["/bin/sh", "-c", 'eval "$PGSTEAD_COMMAND"'], DELIVERY_SECONDS)

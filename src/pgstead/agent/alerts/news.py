@@ -15,7 +15,13 @@ from typing import Any
 from urllib.parse import quote
 
 from pgstead.agent.daemon.keys import TIMELINE_TASK
-from pgstead.agent.health.finding import LEADERLESS, NO_QUORUM, SUCCESSION, about, as_finding
+from pgstead.agent.health.finding import (
+    LEADERLESS,
+    NO_QUORUM,
+    SUCCESSION,
+    WARNING,
+    as_finding,
+)
 from pgstead.agent.health.limits import A_DAY
 from pgstead.agent.health.problems import IS_PAUSED, NO_STANDBY
 
@@ -58,7 +64,7 @@ class Known:
 
     `text` is as it was seen last, and `said` as somebody was told. `due` means that it lasted long
     enough for that, `told` is when it last happened, and `gone` since when it is not seen any more;
-    0 stands for never.
+    0 stands for never. A `warning` that becomes a problem is told again.
     """
 
     text: str
@@ -67,6 +73,7 @@ class Known:
     due: bool = False
     told: float = 0.0
     gone: float = 0.0
+    warning: bool = False
 
 
 Remembered = Mapping[str, Known]
@@ -82,6 +89,11 @@ class Incident:
     since: float
     ended: float = 0.0
     was_told: bool = True
+    warning: bool = False
+
+    @property
+    def severity(self) -> str:
+        return "warning" if self.warning else "critical"
 
 
 @dataclass(frozen=True)
@@ -113,9 +125,11 @@ def problem_key(stack: str, cluster: str, subject: str) -> str:
 
 
 def incident_of(key: str, known: Known, *, is_over: bool) -> Incident:
-    if is_over:
-        return Incident(key, known.said or known.text, known.since, known.gone, bool(known.told))
-    return Incident(key, known.text, known.since)
+    incident = Incident(key, known.text, known.since, warning=known.warning)
+    over = replace(
+        incident, text=known.said or known.text, ended=known.gone, was_told=bool(known.told)
+    )
+    return over if is_over else incident
 
 
 def remembered(
@@ -128,16 +142,19 @@ def remembered(
 
     `excused` gives the moment until which a subject's problem was to be expected.
     """
-    problems = tuple(problems)
-    seen = {about(problem): str(problem) for problem in problems}
-    covered = {subject for problem in problems for subject in as_finding(problem).covers}
+    seen = {problem.subject: problem for problem in map(as_finding, problems)}
+    covered = {subject for problem in seen.values() for subject in problem.covers}
     found = dict(memory)
-    for subject, text in seen.items():
-        known = found.get(subject, Known(text, now))
+    for subject, problem in seen.items():
+        known = found.get(subject, Known(str(problem), now))
+        # Receivers know an alert by its severity too, so one that was told is never lowered.
+        warning = problem.severity is WARNING and (known.warning or not known.told)
+        told = 0.0 if known.warning and not warning else known.told
         counts = max(known.since, excused(subject)) if excused else known.since
         lasts = now - counts >= _alert_delay(subject) or now - known.since >= LONGEST_DELAY
-        due = known.due or lasts
-        found[subject] = replace(known, text=text, due=due, gone=0.0)
+        found[subject] = Known(
+            str(problem), known.since, known.said, known.due or lasts, told, 0.0, warning
+        )
     for subject, known in memory.items():
         if subject in seen or known.gone or _is_hidden(subject, seen):
             continue

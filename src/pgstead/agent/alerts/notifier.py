@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Optional
+from urllib.parse import quote
 
 from pgstead.agent.alerts.alertmanager import ABANDONED_SECONDS, RESEND_SECONDS, RESOLVED_SECONDS
 from pgstead.agent.alerts.delivery import (
@@ -47,6 +48,9 @@ FIRST_RETRY, LONGEST_RETRY = 10.0, 600.0
 HEARTBEAT_SECONDS = 57.0
 """With a look every 5 s, that is once a minute."""
 
+EACH_CLUSTER = "{cluster}"
+"""In the heartbeat's URL, it stands for the name of the cluster or server that calls."""
+
 _MERGED_FOR = 2 * A_DAY
 """Seconds for which another sender's notes count. A problem that lasts is told again daily."""
 
@@ -59,8 +63,7 @@ class Notes:
     when that is so, and `tried` when it was last tried. `ended` says when each problem was told to
     be over, and `events` up to when those of each machine were told. `sender` is the machine whose
     turn it is, and `met` are the subjects that were in order once. `test` is the outcome of the
-    last `alerts test`, and `heartbeat` why the last heartbeat was not accepted. The subjects
-    in `warnings` are no more than that; earlier releases could not read it in `Known`.
+    last `alerts test`, and `heartbeat` why the last heartbeat was not accepted.
 
     For Alertmanager, `resolved` are the problems whose end is still sent again, and `missed` says
     why some or all of its servers did not accept the last message.
@@ -79,7 +82,6 @@ class Notes:
     heartbeat: str = ""
     resolved: Mapping[str, Known] = field(default_factory=dict)
     missed: str = ""
-    warnings: list[str] = field(default_factory=list)
 
     @classmethod
     def parse(cls, text: str) -> Notes:
@@ -87,20 +89,29 @@ class Notes:
         try:
             said = json.loads(text)
             for name in ("known", "resolved"):
-                said[name] = {subject: Known(**one) for subject, one in said.get(name, {}).items()}
+                warnings = said.get(f"{name} warnings", ())
+                said[name] = {
+                    subject: Known(**known, warning=subject in warnings)
+                    for subject, known in said.get(name, {}).items()
+                }
             return cls(**{one.name: said[one.name] for one in fields(cls) if one.name in said})
         except (ValueError, KeyError, TypeError, AttributeError):
             return cls()
 
     @property
     def text(self) -> str:
-        return json.dumps(asdict(self)) + "\n"
+        """Earlier releases cannot read a problem with a further field."""
+        notes = asdict(self)
+        for name in ("known", "resolved"):
+            problems = notes[name].items()
+            notes[f"{name} warnings"] = [key for key, known in problems if known.pop("warning")]
+        return json.dumps(notes) + "\n"
 
     @property
     def lasting(self) -> tuple[Finding, ...]:
         """The known problems that are not gone."""
         return tuple(
-            stored_finding(subject, known.text, WARNING if subject in self.warnings else PROBLEM)
+            stored_finding(subject, known.text, WARNING if known.warning else PROBLEM)
             for subject, known in self.known.items()
             if not known.gone
         )
@@ -333,12 +344,17 @@ class Teller:
         self._next, self._pause = 0.0, FIRST_RETRY
         return True
 
+    def _call_heartbeat(self) -> str:
+        name = quote(self.cluster or self.stack, safe="")
+        url = (self.recipient.heartbeat or "").replace(EACH_CLUSTER, name)
+        return call_heartbeat(replace(self.recipient, heartbeat=url))
+
     def beat(self, *, leads: bool) -> None:
         """Call the heartbeat's URL if the cluster has a leader and it is time. It never waits."""
 
         def call() -> None:
             try:
-                call_heartbeat(self.recipient)
+                self._call_heartbeat()
                 self._unheard = ""
             except Undelivered as error:
                 self.log(f"no heartbeat: {error}")
@@ -366,7 +382,7 @@ class Teller:
                 if self.recipient.listens:
                     outcome["said"] = self._send_test()
                 if self.recipient.heartbeat and leads:
-                    outcome["heartbeat"] = call_heartbeat(self.recipient)
+                    outcome["heartbeat"] = self._call_heartbeat()
                     self._unheard = ""
         except Undelivered as error:
             outcome["failure"] = str(error)

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from itertools import takewhile
 from typing import Any
 
-from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.alerts.delivery import DELIVERY_SECONDS, Recipient
 from pgstead.agent.alerts.machine_checks import (
     CAUSES,
     Seldom,
@@ -23,9 +24,10 @@ from pgstead.agent.alerts.machine_checks import (
     with_cause,
     with_checked,
 )
-from pgstead.agent.alerts.news import ALERT_DELAY, CUT_OFF, LONGEST_DELAY, told_events
+from pgstead.agent.alerts.news import ALERT_DELAY, CUT_OFF, LONGEST_DELAY, due_alerts, told_events
 from pgstead.agent.alerts.notifier import Notes, Teller
 from pgstead.agent.alerts.probes import described, ending_soon, probe_machines, probe_pooler
+from pgstead.agent.alerts.unsent import failing_senders, mark_unsent
 from pgstead.agent.certificates.presented import Validity
 from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.common.wait import in_time
@@ -85,6 +87,9 @@ _ALERTS_PAUSE = 5.0
 
 _PROBE_PAUSE, _CALM_PROBE_PAUSE = 9.0, 19.0
 """Seconds at least between two looks at all servers; more while all is well, as TLS is costly."""
+
+_FAILING_SECONDS = 2 * DELIVERY_SECONDS
+"""In which a member finds the same problem as the others, and fails to send it."""
 
 
 @task("alerts")
@@ -221,6 +226,8 @@ class ClusterAlerts(_AgentAlerts):
         self.lost_at = self.served_at = 0.0
         self.cut_off_at = 0.0
         self.held_at: dict[str, float] = {}
+        # Without etcd: since when another member should have sent, and whether this one failed.
+        self.due_at, self.is_marked = 0.0, True
 
     def _excused(self, subject: str) -> float:
         """Hosts that have only just come back are starting, and a command may stop a standby."""
@@ -242,6 +249,8 @@ class ClusterAlerts(_AgentAlerts):
             self._publish()
             self._look_with_etcd()
         self.teller.save()
+        if IS_WHOLE:
+            _mark_failure(self, has_etcd=not error)
 
     def _read(self) -> str:
         """Gives why no member of etcd answers."""
@@ -289,7 +298,7 @@ class ClusterAlerts(_AgentAlerts):
         stored, own, now = Notes.parse(entry.value), self.teller.notes, time.time()
         present = self._present()
         sender = stored.sender if stored.sender in present else next(iter(present), None)
-        sends = self.me == (sender or self._first_alive(self._probe()))
+        sends = self.me == (sender or self.first_alive(self._probe()))
         if sends and self.sending:  # its own notes are newer if etcd took no write
             self.teller.adopt(own.including(stored, now))
         else:
@@ -347,7 +356,9 @@ class ClusterAlerts(_AgentAlerts):
         if now - self.served_at < rounds and not cut_off:
             return  # etcd works for the others, so one of them sends
         sure = now - self.lost_at >= rounds or len(lost) == len(others)
-        turn = self.me == self._first_alive(probed) if sure else None
+        turn = self.me == self.first_alive(probed) if sure else None
+        if IS_WHOLE:
+            turn = _turn_after_failures(self, probed) if turn is False else turn
         self.teller.turn = lambda: turn
         if cut_off:
             self._tell_cut_off(lost)
@@ -392,10 +403,11 @@ class ClusterAlerts(_AgentAlerts):
         reports = {one: self._reports(one).get(ALERTS_TASK) for one in self.members}
         return [one for one, said in reports.items() if said is not None and not said.get("error")]
 
-    def _first_alive(self, probed: Mapping[str, MachineFacts]) -> str:
+    def first_alive(self, probed: Mapping[str, MachineFacts], without: Container[str] = ()) -> str:
         """The sender without etcd. Each agent also judges itself by what the others see of it."""
         present = self._present() or list(self.members)
-        able = [one for one in self.members if one in present or one == self.me]
+        able = [name for name in self.members if name in present or name == self.me]
+        able = [name for name in able if name not in without]
         answering = (one for one in able if probed[one].answers)
         return next(answering, next((one for one in able if probed[one].is_reached), self.me))
 
@@ -481,6 +493,37 @@ class ClusterAlerts(_AgentAlerts):
         yield from findings_in(self.stored(LEADER_FINDINGS_KEY))
         if IS_WHOLE:
             yield from _rollback_problems(reports, self.agent.member.cluster)
+
+
+def _turn_after_failures(alerts: ClusterAlerts, probed: Mapping[str, MachineFacts]) -> bool | None:
+    """Without etcd, for a member that is not the first: it sends if all before it fail to.
+
+    It takes an alert for sent only once the first has had the time to fail.
+    """
+    now, teller = time.time(), alerts.teller
+    earlier = takewhile(
+        lambda machine: machine["machine"] != alerts.me, alerts.settings["machines"]
+    )
+    addresses = {
+        machine["machine"]: machine["address"]
+        for machine in earlier
+        if machine["machine"] in alerts.members and probed[machine["machine"]].answers
+    }
+    is_due = bool(due_alerts(teller.stack, teller.notes.known, now))
+    alerts.due_at = (alerts.due_at or now) if is_due else 0.0
+    if not (is_due and teller.recipient.listens):
+        return None
+    if alerts.first_alive(probed, failing_senders(alerts.agent.member, addresses)) == alerts.me:
+        return True
+    return False if now - alerts.due_at > _FAILING_SECONDS * len(addresses) else None
+
+
+def _mark_failure(alerts: ClusterAlerts, *, has_etcd: bool) -> None:
+    """With etcd, the next member takes over in any case."""
+    fails = bool(alerts.teller.notes.failure) and not has_etcd
+    if fails != alerts.is_marked:
+        mark_unsent(alerts.agent.member, fails=fails)
+    alerts.is_marked = fails
 
 
 def _with_causes(

@@ -3,6 +3,9 @@
 PSQL_SCRIPT = ("-XqAtw", "-v", "ON_ERROR_STOP=1")
 """Options with which psql prints bare values, never asks, and stops at the first error."""
 
+SOCKET_FOLDER = """btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "')"""
+"""An expression for the folder of the server's socket, where its agent leaves notes for others."""
+
 
 def quote_ident(name: str) -> str:
     """A name in SQL, always in quotes."""

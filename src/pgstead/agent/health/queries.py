@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.common.sql import SOCKET_FOLDER
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.health.limits import A_DAY, MISSING_SLOT
@@ -250,7 +251,7 @@ finds it there through the server itself, and it is in no backup."""
 
 _VISITED_QUERY = f"""
 SELECT extract(epoch FROM now()) AS now, coalesce(pg_read_file(
-  btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "') || '/{VISITED_FILE}',
+  {SOCKET_FOLDER} || '/{VISITED_FILE}',
   0, 16777216, true), '{{}}')::json AS visited"""
 
 _OWN_REFUSAL = ("pg_hba.conf", "authentication failed", "MULE_INTERNAL", *PASSING_REFUSALS)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 
 from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.alerts.notifier import EACH_CLUSTER
 from pgstead.agent.backups.repository_names import SECOND
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.patroni.lost_slots import LOST
@@ -98,6 +99,24 @@ def alerts_settings(
         "lost_slots": LOST,
         **({"other_site": other.name} if other else {}),
     }
+
+
+def heartbeat_warnings(site: Site) -> Iterator[str]:
+    """For the first server of a stack in which several clusters would call the same URL."""
+    url = recipient_of(site.stack).heartbeat
+    if not url or EACH_CLUSTER in url or site.context.facts.shares_kernel:
+        return
+    callers = {
+        machine.name: member.scope if isinstance(member, PatroniMember) else machine.name
+        for machine in site.machines
+        if isinstance(member := machine.membership, PatroniMember | StandaloneServer)
+    }
+    names = sorted(set(callers.values()))
+    if names[1:] and site.machine.name == next(iter(callers)):
+        yield (
+            f"{' and '.join(names)} call the same URL in alerts.heartbeat, so it does not show the"
+            f" loss of one. Put {EACH_CLUSTER} into it, which each replaces by its name."
+        )
 
 
 def host_names(stack: Stack, context: Context, machines: Sequence[Machine]) -> dict[str, str]:
