@@ -10,6 +10,7 @@ import json
 from dataclasses import replace
 
 from pgstead.agent.backups.repository_names import SECOND
+from pgstead.agent.common.user_data import WHOLE_ONLY
 from pgstead.agent.health.reports import FINDINGS_NOTE
 from pgstead.machine import (
     Directory,
@@ -65,7 +66,9 @@ def monitoring_software(context: Context, server: Server, address: str, clients:
         files=(
             reloaded_file(SETTINGS, text, "postgres", SERVICE, mode=0o644),
             passfile(PASSWORDS, server),
-            *installed_program(context, PROGRAM, "metrics/exporter.py", service=SERVICE),
+            *installed_program(
+                context, PROGRAM, "metrics/exporter.py", service=SERVICE, never=WHOLE_ONLY
+            ),
             replace(
                 script(
                     "metrics/metrics.sh.j2",

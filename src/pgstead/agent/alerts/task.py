@@ -94,7 +94,7 @@ _FAILING_SECONDS = 2 * DELIVERY_SECONDS
 
 @task("alerts")
 def run_alerts(agent: Agent, settings: Mapping[str, Any]) -> None:
-    if IS_WHOLE:  # noqa: SIM102 - this `if` is cut out as a whole
+    if IS_WHOLE:
         if agent.member.etcd is None:
             keep_looking(agent, ServerAlerts(agent, settings))
     with closing(agent.etcd(timeout=2.0)) as etcd:

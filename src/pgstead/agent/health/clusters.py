@@ -116,9 +116,10 @@ def _of_cluster(
     needs_standby = cluster.synchronous and not (cluster.follows or in_maintenance)
     if needs_standby and cluster.has_standby is False:
         yield NO_STANDBY
-    if cluster.follows and cluster.receives_wal is False:
-        text = f"{cluster.name} receives no WAL from the site that it follows"
-        yield Finding(text, "source", cluster=cluster.name)
+    if IS_WHOLE:
+        if cluster.follows and cluster.receives_wal is False:
+            text = f"{cluster.name} receives no WAL from the site that it follows"
+            yield Finding(text, "source", cluster=cluster.name)
     yield from (lost_slot(cluster.name, *slot) for slot in cluster.lost_slots.items())
     yield from uncopied_slots(cluster.uncopied_slots, facts.file)
 
@@ -137,11 +138,12 @@ def quorum_findings(facts: Facts) -> Iterator[Finding]:
         if has_quorum and isinstance(etcd.is_readable, Unknown):
             text = f"etcd cannot be used ({etcd.is_readable.because})"
         following = [member for member in members if isinstance(member.answer, EtcdAnswer)]
-        following += (
-            machine
-            for machine in facts.machines
-            if verdict(machine).state == f"running{WITHOUT_ETCD}" and not facts.etcd[1:]
-        )
+        if IS_WHOLE:
+            following += (
+                machine
+                for machine in facts.machines
+                if verdict(machine).state == f"running{WITHOUT_ETCD}" and not facts.etcd[1:]
+            )
         covers = () if has_quorum else _without_cause(following)
         problem = Finding(f"{text}, so there is no failover", NO_QUORUM, covers=covers)
         if IS_WHOLE:

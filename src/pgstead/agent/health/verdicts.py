@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.health.facts import (
     NO_ANSWER,
+    NOT_ASKED,
     BalancerAnswer,
     EtcdAnswer,
     Listing,
@@ -45,7 +47,7 @@ def verdict(machine: MachineFacts) -> Verdict:
     )
 
 
-def _by_answer(machine: MachineFacts) -> Verdict:
+def _by_answer(machine: MachineFacts) -> Verdict:  # noqa: PLR0911 - one for each answer
     answer = machine.answer
     if isinstance(answer, Unknown) and has_failed(answer):
         return Verdict(SILENT, reason="" if answer == NO_ANSWER else answer.because, is_silent=True)
@@ -54,28 +56,31 @@ def _by_answer(machine: MachineFacts) -> Verdict:
     if isinstance(answer, EtcdAnswer):
         state = "healthy" if answer.healthy else NO_SPACE if answer.no_space else "unhealthy"
         return Verdict(state, answer.healthy, answer.reason)
-    if isinstance(answer, BalancerAnswer) and isinstance(answer.primaries, int):
-        if answer.primaries != 1:
-            return Verdict(f"{answer.primaries} servers take writes")
-    elif isinstance(answer, PatroniAnswer) or isinstance(machine.listing, Listing):
-        return _of_member(answer if isinstance(answer, PatroniAnswer) else None, machine.listing)
+    if isinstance(answer, BalancerAnswer) and answer.primaries not in (1, NOT_ASKED):
+        return Verdict(f"{answer.primaries} servers take writes")
+    if IS_WHOLE:
+        if machine.listing != NOT_ASKED:
+            return _as_listed(machine.patroni if machine.answers else None, machine.listing)
+    if isinstance(answer, PatroniAnswer):
+        return _of_member(
+            answer,
+            "streaming" if answer.streams else answer.state,
+            serves=answer.leads or answer.streams,
+        )
     return Verdict("running", healthy=True)
 
 
-def _of_member(own: PatroniAnswer | None, listing: Listing | Unknown) -> Verdict:
-    """Etcd still lists a member that died a moment ago as healthy, so the member must agree.
+def _as_listed(own: PatroniAnswer | None, listing: Listing | Unknown) -> Verdict:
+    """Etcd still lists a member that died a moment ago as healthy, so the member must agree."""
+    if isinstance(listing, Unknown):
+        return Verdict((own.state if own else "unknown") + WITHOUT_ETCD)
+    if listing.awaits_promotion:
+        return Verdict(NO_WRITES)
+    return _of_member(own, listing.state, serves=listing.serves)
 
-    Patroni says `unknown` if its query fails while it takes the server for running.
-    """
-    if own and has_failed(listing):
-        return Verdict(own.state + WITHOUT_ETCD)
-    if isinstance(listing, Listing):
-        state, serves = listing.state, listing.serves
-        if listing.awaits_promotion:
-            return Verdict(NO_WRITES)
-    else:
-        assert own is not None  # noqa: S101 - the caller has one of the two
-        state, serves = "streaming" if own.streams else own.state, own.leads or own.streams
+
+def _of_member(own: PatroniAnswer | None, state: str, *, serves: bool) -> Verdict:
+    """Patroni says `unknown` if its query fails while it takes the server for running."""
     if own and own.state != "running":
         return Verdict(SILENT if own.state == "unknown" else own.state)
     return Verdict(state, serves, NO_STREAM if state == "running" and not serves else "")

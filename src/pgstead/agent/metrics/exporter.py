@@ -27,6 +27,7 @@ from typing import Any, NamedTuple
 from pgstead.agent.certificates.presented import validity_in
 from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.process import log_line
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.health.limits import SILENT_CHECKS
 from pgstead.agent.health.reports import findings_in
 from pgstead.agent.metrics.queries import (
@@ -95,8 +96,8 @@ def samples(settings: Mapping[str, Any], sizes: DatabaseSizes | None = None) -> 
         for row in rows:
             yield from of_row(family, row)
     yield from of_disks(settings["data"])
-    if settings.get("findings"):
-        yield from of_findings(Path(settings["findings"]))
+    if IS_WHOLE:
+        yield from of_findings(Path(settings["findings"])) if "findings" in settings else ()
     if settings["notes"]:
         yield from of_backups(Path(settings["notes"]), Path(settings["data"]))
     if settings.get("second_notes"):
