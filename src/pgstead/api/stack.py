@@ -3,6 +3,7 @@
 Annotations are evaluated here, since `public` checks the arguments against them.
 """
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -34,6 +35,7 @@ from pgstead.clients.http import keeping_connections
 from pgstead.clusters.backups.catalog import Backups
 from pgstead.clusters.backups.etcd_snapshots import Snapshots
 from pgstead.clusters.inspection.activity import Activity
+from pgstead.clusters.inspection.load import Load, span_of
 from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.drills.result import Drilled
@@ -235,6 +237,26 @@ class Stack:
             return inspection.activity(
                 session, machine=machine, database=database, everything=everything
             )
+
+    @public
+    def load(
+        self,
+        *,
+        at: Moment | None = None,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        limit: int = 10,
+        machine: str | None = None,
+    ) -> Load:
+        """Why it was slow: within 15 minutes of `at`, in a range, or in the last hour."""
+        moments = {
+            "at": timestamp_of(at),
+            "since": timestamp_of(since),
+            "until": timestamp_of(until),
+        }
+        span = span_of(time.time(), **moments)
+        with self._reading() as session:
+            return inspection.load(session, span, limit=limit, machine=machine)
 
     @public
     def queries(

@@ -129,6 +129,11 @@ class Command(TyperCommand):
 class Group(TyperGroup):
     """Lists commands under headings, and wraps long summaries: typer would cut them off."""
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """`inspect` needs no subcommand for a time in the past."""
+        is_inspect = self.name == "inspect"
+        return super().parse_args(ctx, inspection.with_subcommand(args) if is_inspect else args)
+
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write the first paragraph of each command's help."""
         sections = {"Commands": self.commands} if ctx.parent else COMMANDS

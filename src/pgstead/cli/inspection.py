@@ -1,13 +1,14 @@
-"""The commands `inspect activity`, `inspect queries` and `inspect tables`."""
+"""The commands `inspect load`, `inspect activity`, `inspect queries` and `inspect tables`."""
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, moment_of, moment_or_age
 from pgstead.cli.signals import abandon_threads
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, warn
 from pgstead.errors import SpecError
@@ -16,7 +17,9 @@ if TYPE_CHECKING:
     from pgstead.clusters.inspection.activity import Backend
 
 commands = typer.Typer(
-    help="Find out why the database is slow: sessions, statements, tables.", no_args_is_help=True
+    help="Find out why the database is or was slow: load, sessions, statements, tables.\n\n"
+    "`pgstead inspect --at '1 hour ago'` is short for `pgstead inspect load --at '1 hour ago'`.",
+    no_args_is_help=True,
 )
 
 Machine = Annotated[
@@ -26,6 +29,66 @@ Database = Annotated[
     str | None, typer.Option("--database", metavar="NAME", help="Show only this database.")
 ]
 Limit = Annotated[int, typer.Option("--limit", metavar="N", help="How many to list.")]
+
+
+def with_subcommand(arguments: list[str]) -> list[str]:
+    """The arguments after `inspect`. If they have a time and no subcommand, that is `load`."""
+    names = {
+        command.callback.__name__ for command in commands.registered_commands if command.callback
+    }
+    options = {argument.partition("=")[0] for argument in arguments}
+    if options & {"--at", "--since", "--until"} and arguments[0] not in names:
+        return ["load", *arguments]
+    return arguments
+
+
+@commands.command()
+def load(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME", help="The 15 minutes before and after a time, such as '1 hour ago'."
+        ),
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="From this time, or this long ago; by default an hour before the end.",
+        ),
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Up to this time; by default now.")
+    ] = None,
+    limit: Limit = 10,
+    machine: Machine = None,
+    form: Output = Format.TEXT,
+) -> None:
+    """Show why it was slow: the peaks of the load, its waits, statements and blockers.
+
+    The agents sample the sessions once a second, and keep a week.
+    """
+    from pgstead.cli.inspection_load_view import show_load  # noqa: PLC0415 - start-up time
+    from pgstead.cli.inspection_view import as_json  # noqa: PLC0415
+    from pgstead.cli.reading import reading  # noqa: PLC0415
+    from pgstead.clusters.inspection.load import span_of  # noqa: PLC0415
+    from pgstead.operations import inspection  # noqa: PLC0415
+
+    moments = {
+        "at": None if at is None else moment_or_age(at),
+        "since": None if since is None else moment_or_age(since),
+        "until": None if until is None else moment_of(until),
+    }
+    span = span_of(time.time(), **moments)
+    with reading(file) as session:
+        seen = inspection.load(session, span, limit=limit, machine=machine)
+    warn([*map(str, seen.unanswered), *seen.notes])
+    if form is Format.JSON:
+        print_json(as_json(seen))
+    else:
+        show_load(seen, out())
 
 
 @commands.command()

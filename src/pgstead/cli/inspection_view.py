@@ -24,6 +24,7 @@ from pgstead.clusters.inspection.activity import (
     advice,
     tree,
 )
+from pgstead.clusters.inspection.load import Load
 from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables, caution
 from pgstead.clusters.inspection.texts import duration, percent, rounded
@@ -34,7 +35,7 @@ DEEPEST = 8
 SHOWN_CLIENTS = 5
 
 
-def as_json(result: Activity | Backend | Queries | Tables) -> Any:
+def as_json(result: Activity | Backend | Load | Queries | Tables) -> Any:
     """Sizes are in bytes, durations in seconds, times in ISO 8601."""
 
     def plain(value: Any) -> Any:
@@ -131,7 +132,7 @@ def show_queries(seen: Queries, console: Console) -> None:
         )
         for one in seen.statements
     ]
-    first, *lines = _aligned([header, *rows])
+    first, *lines = aligned([header, *rows])
     console.print(first, style="dim")
     for line, one in zip(lines, seen.statements, strict=True):
         where = f"{one.role}@{one.database}" + (f" on {one.machine}" if len(seen.since) > 1 else "")
@@ -141,7 +142,7 @@ def show_queries(seen: Queries, console: Console) -> None:
         _statement("  ", one.statement or f"query id {one.query_id}", console)
 
 
-def _aligned(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+def aligned(rows: Sequence[Sequence[str]]) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True))

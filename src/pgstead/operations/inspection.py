@@ -1,25 +1,37 @@
-"""Why is it slow: a stack's sessions, statements and tables."""
+"""Why is it slow: a stack's sessions, statements and tables, and its load in the past."""
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
-from pgstead import deadline
+from pgstead import agent, deadline
+from pgstead.agent.activity.task import ACTIVITY_TASK
+from pgstead.clusters.agents import tasks_of
 from pgstead.clusters.inspection import activity as _activity
 from pgstead.clusters.inspection import queries as _queries
 from pgstead.clusters.inspection import tables as _tables
+from pgstead.clusters.inspection import texts
 from pgstead.clusters.inspection.activity import Activity, Backend
+from pgstead.clusters.inspection.load import Load, Span, merged
 from pgstead.clusters.inspection.queries import Queries
-from pgstead.clusters.inspection.servers import Server, ask_servers
+from pgstead.clusters.inspection.servers import Server, Unanswered, ask_servers
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.clusters.postgres.provider import targets
-from pgstead.errors import NoAnswer, NotReady, Refused, SpecError
+from pgstead.errors import NoAnswer, NotReady, PgsteadError, Refused, SpecError
+from pgstead.machine import path
 from pgstead.membership import LoadBalancer
+from pgstead.modules.agent.activity import SAMPLES
+from pgstead.modules.base import Facts
+from pgstead.modules.parts.scripts import python
 from pgstead.operations.session import Session
 from pgstead.operations.sites.refusals import is_following
+from pgstead.reach.base import as_user
+from pgstead.redaction import redact
 
 _SECONDS = 8.0
 """For a server's answer, unless the caller's deadline is earlier."""
@@ -219,6 +231,50 @@ def tables(
     return replace(found, unanswered=missing)
 
 
+def load(session: Session, span: Span, *, limit: int = 10, machine: str | None = None) -> Load:
+    """What the sessions did and waited for in that time, from the samples on each machine.
+
+    PostgreSQL need not run. Raises `NotReady` if no machine's samples can be read.
+    """
+    _must_be_limit(limit)
+    names = [server.machine for server in _servers(session, machine)]
+    now = time.time()
+    asked = {name: partial(_load_report, session, name, span) for name in names}
+    answers = deadline.answers(asked, {"error": "it did not answer in time"}, _SECONDS)
+    reports = {name: answer for name, answer in answers.items() if "error" not in answer}
+    missing = tuple(
+        Unanswered(name, texts.printable(redact(answer["error"])))
+        for name, answer in answers.items()
+        if name not in reports
+    )
+    if not reports:
+        hint = f"`pgstead up {session.file}` starts the sampling; see also `pgstead status`"
+        if not any(ACTIVITY_TASK in tasks_of(session.machine(name)) for name in names):
+            hint = (
+                f"`agent: {{activity: false}}` in {session.file} switches the sampling off, and"
+                " machines that pgstead cannot reach have none"
+            )
+        reasons = "; ".join(f"{left_out.machine}: {left_out.reason}" for left_out in missing)
+        raise NotReady(f"there are no samples to read ({reasons})", hint=hint)
+    return merged(span, reports, missing, limit=limit, now=now)
+
+
+def _load_report(session: Session, machine: str, span: Span) -> dict[str, Any]:
+    """The program is sent along, so that it is today's, and there even without an agent."""
+    start = (python(Facts(session.platform.kind, {})), "-IS", "-c")
+    arguments = map(str, (path(SAMPLES), span.since, span.until, span.step))
+    argv = as_user("postgres", (*start, agent.source("activity/report.py"), *arguments))
+    try:
+        done = (
+            session.platform.reach(machine).run(argv).check("its samples cannot be read", lines=1)
+        )
+        return dict(json.loads(done.stdout))
+    except PgsteadError as error:
+        return {"error": error.message}
+    except ValueError:
+        return {"error": "its answer is incomplete"}
+
+
 def _servers(session: Session, machine: str | None) -> list[Server]:
     session.use_running()
     previous = session.materials.server_passwords
@@ -241,6 +297,10 @@ def _servers(session: Session, machine: str | None) -> list[Server]:
 def _must_fit(order: str, orders: Collection[str], limit: int) -> None:
     if order not in orders:
         raise SpecError(f"cannot sort by {order!r}", hint=f"give one of {', '.join(orders)}")
+    _must_be_limit(limit)
+
+
+def _must_be_limit(limit: int) -> None:
     if not 0 < limit < 2**31:
         raise SpecError(f"cannot list {limit} rows", hint="give a limit such as 20")
 

@@ -113,6 +113,12 @@ class Upgrade(Model):
         return seconds(self.fallback) if self.fallback else 0
 
 
+ACTIVITY = (
+    "Whether the agent samples the server's sessions, and keeps a week of them for"
+    " `pgstead inspect load`."
+)
+
+
 class Agent(Model):
     """The agent beside each PostgreSQL server."""
 
@@ -123,6 +129,7 @@ class Agent(Model):
             " waiting for its lease to expire. Not on the platform local."
         ),
     )
+    activity: bool = Field(True, description=ACTIVITY)
 
 
 class Postgres(Model):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,11 +13,11 @@ from typing import Literal, NamedTuple
 
 from pgstead.agent.common.sql import quote_literal
 from pgstead.agent.common.units import counted, some
+from pgstead.agent.postgres.own_work import is_own_session
 from pgstead.clusters.inspection import texts
 from pgstead.clusters.inspection.servers import Database, Server, Unanswered
 from pgstead.clusters.inspection.texts import duration
 from pgstead.errors import ClientError, NotReady
-from pgstead.membership import POOLER
 from pgstead.waiting import wait
 
 Kind = Literal["client", "autovacuum", "worker", "subscriber", "replication", "server"]
@@ -31,9 +30,6 @@ ADVISORY = "an advisory lock"
 
 ENDING_SECONDS = 5.0
 """For a session to react to its signal."""
-
-OWN_APPLICATIONS = re.compile(r"Patroni( |$)|pgstead($|-agent$| metrics$)|pgBackRest ")
-"""They count for the superuser only: any client can choose its name."""
 
 SERVER = """
 select now(), pg_is_in_recovery(),
@@ -359,13 +355,13 @@ def _kind(row: _Row) -> Kind:
 
 def _backend(server: Server, row: _Row, now: datetime, balancers: Mapping[str, str]) -> Backend:
     kind, role, application = _kind(row), texts.name(row.role), texts.name(row.application)
-    ours = role == server.target.access.superuser.name and OWN_APPLICATIONS.match(application)
+    ours = is_own_session(role, application, server.target.access.superuser.name)
     state, client = texts.name(row.state), texts.name(row.client)
     return Backend(
         server.machine,
         row.pid,
         kind,
-        own=kind in ("replication", "server") or role == POOLER or bool(ours),
+        own=kind in ("replication", "server") or ours,
         role=role,
         database=texts.name(row.database),
         application=application if application or kind == "client" else texts.name(row.type),

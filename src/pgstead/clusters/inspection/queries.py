@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import NamedTuple
 
+from pgstead.agent.postgres.own_work import is_own_statement
 from pgstead.clusters.inspection import texts
 from pgstead.clusters.inspection.servers import Reader, Server, Unanswered, reason
 from pgstead.clusters.postgres.content import HOME
 from pgstead.errors import ClientError
-from pgstead.membership import POOLER
 
 NOT_LOADED = "pg_stat_statements is not loaded"
 NOT_CREATED = "no database has the extension pg_stat_statements"
@@ -41,9 +40,6 @@ IO_TIMES = tuple(
     for way in ("read", "write")
 )
 """Each version of the extension has some of these columns."""
-
-HOUSEKEEPING = re.compile(rb"\bpg_(?!sleep)|^\s*(?:set|show)\b|^select \$1;?$", re.IGNORECASE)
-"""What Patroni and pgstead ask as superuser, several times a second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,10 +132,8 @@ class Counters:
 
     def own(self, key: Key) -> bool:
         """Whether Patroni, pgstead or the pooler has probably sent it."""
-        role = texts.decoded(key.role)
-        if role != self.superuser:
-            return role == POOLER
-        return bool(HOUSEKEEPING.search(self.statements.get(key) or b""))
+        statement = texts.decoded(self.statements.get(key))
+        return is_own_statement(texts.decoded(key.role), statement, self.superuser)
 
 
 def read(server: Server) -> Counters:

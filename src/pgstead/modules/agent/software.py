@@ -23,6 +23,7 @@ from pgstead.machine import (
 )
 from pgstead.membership import AGENT, POOLER, PatroniMember, StandaloneServer
 from pgstead.modules.agent import upkeep
+from pgstead.modules.agent.activity import activity_task
 from pgstead.modules.agent.alerts import CHECKS_TASK, alerts_task, checks_task, services_task
 from pgstead.modules.agent.failover import (
     COLLATIONS_TASK,
@@ -73,6 +74,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     repair_task,
     writes_task,
     timeline_task,
+    activity_task,
 )
 """Each gives a machine's task, or None if it has no need of it."""
 

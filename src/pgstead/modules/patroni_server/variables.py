@@ -19,6 +19,7 @@ from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import AnyAddress, Many, MaybeLine, Network, problem
 from pgstead.spec import Line, Locale, Model, PostgresName, Problems, Secret, Version, cluster
 from pgstead.spec.access import AccessRule
+from pgstead.spec.cluster import ACTIVITY
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PackageSource, PatroniInstall, Watchdog
 from pgstead.spec.models import OwnPassword, RolePassword, same_as
@@ -374,13 +375,14 @@ class Patroni(Model):
 
 
 class Agent(Model):
-    """The agent beside PostgreSQL. Not on the platform local."""
+    """The agent beside PostgreSQL. It does not fail over on the platform local."""
 
     failover: bool = Field(
         default=True,
         description="Whether the agents replace a silent leader before its lease expires.",
     )
     stall: float | None = Field(default=None, ge=1, le=60, description=meaning("agent.stall"))
+    activity: bool = Field(default=True, description=ACTIVITY)
 
 
 _GIVEN = (
@@ -417,7 +419,7 @@ class PatroniServer(DataMachineVariables):
     postgres: Postgres = Field(description="PostgreSQL.")
     etcd: Etcd = Field(description="The etcd cluster that holds Patroni's state.")
     patroni: Patroni = Field(description="Patroni.")
-    agent: Agent = Field(default_factory=Agent, description="Fast failover by the agents.")
+    agent: Agent = Field(default_factory=Agent, description="The agent: fast failover and samples.")
     metrics: bool = Field(
         default=False,
         description="Whether load balancers may ask for PostgreSQL's metrics, on port 4445.",

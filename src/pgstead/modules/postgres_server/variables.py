@@ -22,10 +22,10 @@ from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import Blank, Hours, Many, Network, problem, reveal
 from pgstead.spec import Line, Locale, PostgresName, Problems, Version
 from pgstead.spec.access import AccessRule
-from pgstead.spec.cluster import Pooler
+from pgstead.spec.cluster import ACTIVITY, Pooler
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PackageSource
-from pgstead.spec.models import OwnPassword
+from pgstead.spec.models import Model, OwnPassword
 from pgstead.spec.parameters.known import refusal
 from pgstead.spec.tuning import MEANING, Tuning
 
@@ -36,6 +36,12 @@ class ServerPooler(Pooler):
     allow_from: Many[Network] = Field(
         default=(), description="Networks whose clients it accepts. By default allowed_networks."
     )
+
+
+class ServerAgent(Model):
+    """The agent beside a standalone server."""
+
+    activity: bool = Field(default=True, description=ACTIVITY)
 
 
 class PostgresServer(DataMachineVariables):
@@ -126,6 +132,7 @@ class PostgresServer(DataMachineVariables):
     pooler: ServerPooler | None = Field(
         default=None, description="A connection pooler, PgBouncer: `{}` for the defaults."
     )
+    agent: ServerAgent = Field(default_factory=ServerAgent, description="The agent beside it.")
     domains: Many[Line] = Field(
         default=(), description="Domain names for the server's certificate, besides its address."
     )

@@ -1,0 +1,1 @@
+"""What a server's sessions did during the last week, for `pgstead inspect load`."""

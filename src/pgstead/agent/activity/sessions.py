@@ -1,0 +1,180 @@
+"""One sample of a server's active sessions, and of those that block them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from pgstead.agent.activity.literals import without_literals
+from pgstead.agent.activity.periods import (
+    LOCK,
+    ON_CPU,
+    SLOT,
+    Blocking,
+    Period,
+    Slot,
+    Usage,
+    add_counts,
+    joined_key,
+    wait_type,
+)
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.postgres.own_work import is_own_session
+
+READ_ONLY = """
+set default_transaction_read_only = on; set statement_timeout = '5s'; set lock_timeout = '200ms';
+set jit = off;
+"""
+
+_MOST_ASKED = 50
+"""Waiting sessions whose blockers are looked up. Each call of `pg_blocking_pids`
+briefly locks the server's whole lock table."""
+
+_LEFT_FREE = 2
+"""A new session of the sampler leaves so many connections, for Patroni or a person."""
+
+_COLUMNS = f"""
+pid, coalesce(wait_event_type || ':' || wait_event, '{ON_CPU}'), coalesce(state, backend_type),
+datname, usename, coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend')),
+left(query, 4096)
+"""
+
+_PREPARE = f"""
+prepare sample as
+select pg_is_in_recovery(), active.* from (select) as server left join (
+  select {_COLUMNS} from pg_stat_activity
+   where state in ('active', 'fastpath function call') and pid <> pg_backend_pid()
+     and backend_type <> 'walsender' and wait_event_type is distinct from 'Activity'
+     and wait_event is distinct from 'VacuumDelay'
+   order by query_start) as active on true;
+select current_setting('max_connections')::int - count(*)
+  from pg_stat_activity where backend_type = 'client backend'
+"""
+"""WAL senders, and workers that wait for work or pause on purpose, are active but no load."""
+
+
+class SampledSession(NamedTuple):
+    pid: str
+    wait: str = ""
+    state: str = ""
+    database: str = ""
+    role: str = ""
+    application: str = ""
+    query: str = ""
+
+    @property
+    def client(self) -> str:
+        return joined_key(self.database, self.role, self.application)
+
+
+_PREPARED = SampledSession("0", state="prepared transaction")
+"""`pg_blocking_pids` gives 0 for one."""
+
+
+class SessionSampler:
+    """It keeps its connection, so that it also sees a server that has none left."""
+
+    def __init__(self, member: LocalMember) -> None:
+        self._superuser = member.superuser
+        self._session = SqlSession(member)
+        self._is_prepared = False
+
+    def sample(self, second: int) -> Period:
+        """Raises `SqlError`."""
+        if not self._is_prepared:
+            self._prepare()
+        rows = self._rows("execute sample")
+        active = [
+            session
+            for session in (SampledSession(*row[1:]) for row in rows if row[1])
+            if not is_own_session(session.role, session.application, self._superuser)
+        ]
+        slot = Slot(samples=1, as_primary=int(rows[0][0] == "f"))
+        period = Period({second - second % SLOT: slot})
+        statements = {session.pid: without_literals(session.query) for session in active}
+        for session in active:
+            usage = Usage(1, {session.wait: 1}, {session.client: 1})
+            period.statements.setdefault(statements[session.pid], Usage()).add(usage)
+            add_counts(period.waits, usage.waits)
+            add_counts(period.clients, usage.clients)
+            add_counts(slot.waits, {wait_type(session.wait): 1})
+        if waiting := [session for session in active if wait_type(session.wait) == LOCK]:
+            with suppress(SqlError):  # the sample counts without them
+                period.blockers = self._blockers(self._victims(waiting, statements), second)
+        return period
+
+    def close(self) -> None:
+        self._is_prepared = False
+        self._session.close()
+
+    def _rows(self, sql: str) -> list[list[str]]:
+        try:
+            return self._session.rows(sql)
+        except SqlError:
+            self.close()
+            raise
+
+    def _prepare(self) -> None:
+        if int(self._rows(READ_ONLY + _PREPARE)[0][0]) < _LEFT_FREE:
+            self.close()
+            raise SqlError("the server's last connections are left to others")
+        self._is_prepared = True
+
+    def _victims(
+        self, waiting: Sequence[SampledSession], statements: Mapping[str, str]
+    ) -> dict[str, list[str]]:
+        """The waiting statements, by the process at the head of their queue.
+
+        Beyond `_MOST_ASKED`, a session counts like the oldest one with its database and statement.
+        """
+        oldest: dict[tuple[str, str], str] = {}
+        models = {
+            session.pid: oldest.setdefault((session.database, statements[session.pid]), session.pid)
+            for session in waiting
+        }
+        asked = list(dict.fromkeys((*oldest.values(), *models)))[:_MOST_ASKED]
+        rows = self._rows(
+            "select pid, array_to_string(pg_blocking_pids(pid), ' ')"
+            f" from unnest(array[{', '.join(asked)}]) as pid"
+        )
+        blocked_by = {pid: blockers.split() for pid, blockers in rows if blockers}
+        heads = {pid: head_of_queue(pid, blocked_by) for pid in blocked_by}
+        victims: dict[str, list[str]] = {}
+        for pid, model in models.items():
+            if head := heads.get(pid if pid in asked else model):
+                victims.setdefault(head, []).append(statements[pid])
+        return victims
+
+    def _blockers(self, victims: Mapping[str, list[str]], second: int) -> dict[str, Blocking]:
+        if not victims:
+            return {}
+        rows = self._rows(
+            f"select {_COLUMNS} from pg_stat_activity where pid in ({', '.join(victims)})"
+        )
+        heads = [SampledSession(*row) for row in rows]
+        if _PREPARED.pid in victims:
+            heads.append(_PREPARED)
+        blockers: dict[str, Blocking] = {}
+        for head in heads:
+            key = joined_key(head.state, without_literals(head.query), head.client)
+            blocking = blockers.setdefault(key, Blocking(int(head.pid), second, second, seconds=1))
+            blocking.waited += len(victims[head.pid])
+            blocking.most_waiting = blocking.waited
+            add_counts(blocking.victims, Counter(victims[head.pid]))
+        return blockers
+
+
+def head_of_queue(pid: str, blocked_by: Mapping[str, Sequence[str]]) -> str:
+    """The nearest of a session's blockers that waits for nobody; in a deadlock, its first one."""
+    queue = list(dict.fromkeys(blocked_by[pid]))
+    seen = set(queue)
+    for blocker in queue:
+        if blocker not in blocked_by:
+            return blocker
+        further = [other for other in blocked_by[blocker] if other not in seen]
+        queue += further
+        seen.update(further)
+    return queue[0]
