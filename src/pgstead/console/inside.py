@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from datetime import datetime
+from functools import lru_cache
 from threading import Lock
 from typing import TypeVar
+from urllib.parse import parse_qsl
 
+from pgstead.agent.activity.periods import HOUR, MINUTE
+from pgstead.agent.activity.store import WEEK
 from pgstead.clusters.inspection.activity import Activity
+from pgstead.clusters.inspection.load import Load, Span, span_of
 from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.console.curves import PAUSE, Figure
-from pgstead.errors import PgsteadError, as_pgstead_error
+from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
 from pgstead.operations import inspection
 from pgstead.operations.session import Session
 from pgstead.operations.status.poller import Slowly
@@ -25,6 +32,14 @@ ACTIVITY, QUERIES, TABLES = 2.0, 15.0, 60.0
 """Seconds between two looks at each."""
 
 ROWS = 10
+
+RANGES = {"15 min": 15 * MINUTE, "1 h": HOUR, "6 h": 6 * HOUR, "24 h": 24 * HOUR, "7 d": WEEK}
+"""Of the page about the load; they end now."""
+
+_LOAD_PAUSES = (10.0, 60.0)
+"""Seconds between two readings of a range: a short one that ends now, and any other."""
+
+_KEPT_RANGES = 8
 
 AVERAGED = 3
 """Over so many looks a rate is taken: sessions report their transactions with a delay."""
@@ -41,6 +56,39 @@ class Inside:
     queries: Queries | PgsteadError | None = None
     tables: Tables | PgsteadError | None = None
     rates: Mapping[str, tuple[Figure, ...]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ChosenRange:
+    """The `last` so many seconds, or else the time from `since` to `until`."""
+
+    last: int | None = None
+    since: int | None = None
+    until: int | None = None
+
+    @classmethod
+    def from_query(cls, query: str) -> ChosenRange:
+        """From the address of a page. Raises `SpecError`."""
+        given = dict(parse_qsl(query))
+        values = {name: given[name] for name in ("last", "since", "until") if name in given}
+        are_numbers = all(re.fullmatch("[0-9]{1,10}", value) for value in values.values())
+        if not are_numbers or set(values) not in (set(), {"last"}, {"since", "until"}):
+            raise SpecError("the address needs `last`, or `since` and `until`, in seconds")
+        return cls(**{name: int(value) for name, value in values.items()} or {"last": HOUR})
+
+    def span(self, now: float) -> Span:
+        """Raises `SpecError`."""
+        since = self.since if self.last is None else now - self.last
+        return span_of(now, since=since, until=self.until)
+
+
+@dataclass(frozen=True, slots=True)
+class Past:
+    """The load of a range, None until it is read, and the time, kind and text of its events."""
+
+    load: Load | PgsteadError | None = None
+    events: tuple[tuple[datetime, str, str], ...] = ()
+    events_error: str = ""
 
 
 class Rates:
@@ -83,6 +131,22 @@ class Inspector:
         self._tables = Slowly[Tables | PgsteadError](
             lambda: self._in_turn(lambda one: inspection.tables(one, limit=ROWS)), TABLES
         )
+        self._poll_of = lru_cache(_KEPT_RANGES)(self._new_poll)
+
+    def past(self, chosen: ChosenRange) -> Past:
+        """What is known of that range; starts its poll if that is due."""
+        return self._poll_of(chosen).latest() or Past()
+
+    def _new_poll(self, chosen: ChosenRange) -> Slowly[Past]:
+        often, seldom = _LOAD_PAUSES
+        is_live = chosen.last is not None and chosen.last <= HOUR
+        return Slowly(lambda: self._read_past(chosen), often if is_live else seldom)
+
+    def _read_past(self, chosen: ChosenRange) -> Past:
+        load = self._ask(
+            lambda session: inspection.load(session, chosen.span(time.time()), limit=ROWS)
+        )
+        return Past(load)
 
     def latest(self) -> Inside:
         """What is known; starts the polls that are due."""

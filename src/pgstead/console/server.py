@@ -35,6 +35,7 @@ from pgstead.connection import host_port
 from pgstead.console import view
 from pgstead.console.board import Board
 from pgstead.console.facts import Facts
+from pgstead.console.inside import ChosenRange
 from pgstead.errors import PgsteadError, Refused, SpecError, as_pgstead_error
 from pgstead.redaction import redact
 
@@ -352,7 +353,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def _stack(self, board: Board, rest: list[str], query: str) -> None:
         match rest:
-            case [] | ["database"] if not (path := urlsplit(self.path).path).endswith("/"):
+            case [] | ["database" | "load"] if not (path := urlsplit(self.path).path).endswith("/"):
                 self._answer(HTTPStatus.SEE_OTHER, "", TEXT, {"Location": f"{path}/"})
             case []:
                 page = view.page(board.facts(0, FIRST), self.console.addresses)
@@ -363,6 +364,8 @@ class Handler(BaseHTTPRequestHandler):
                 self._answer(HTTPStatus.OK, page, HTML)
             case ["database", "events"]:
                 self._stream(partial(_parts, board, database=True), once=query == "once")
+            case ["load"] | ["load", "events"]:
+                self._load(board, query, streams=bool(rest[1:]))
             case ["events"]:
                 self._stream(partial(_parts, board), once=query == "once")
             case ["drills", name] if report := board.report(name):
@@ -370,6 +373,18 @@ class Handler(BaseHTTPRequestHandler):
                 self._answer(HTTPStatus.OK, redact(report), HTML, policy)
             case _:
                 self._missing()
+
+    def _load(self, board: Board, query: str, *, streams: bool) -> None:
+        try:
+            chosen = ChosenRange.from_query(query)
+        except SpecError as error:
+            page = view.message("No such range", f"This is not valid: {error.message}.")
+            return self._answer(HTTPStatus.BAD_REQUEST, page, HTML)
+        if streams:
+            return self._stream(partial(_load_parts, board, chosen), once=query == "once")
+        past = board.inspector.past(chosen)
+        page = view.load_page(board.facts(0, 0.0), chosen, past, self.console.addresses)
+        return self._answer(HTTPStatus.OK, page, HTML)
 
     def _stream(
         self, ask: Callable[[int], tuple[int, dict[str, str]]], *, once: bool = False
@@ -455,4 +470,10 @@ class Handler(BaseHTTPRequestHandler):
 def _parts(board: Board, number: int, *, database: bool = False) -> tuple[int, dict[str, str]]:
     facts = board.facts(number, TICK)
     parts = view.database_parts(facts, board.inspector.latest()) if database else view.parts(facts)
+    return (facts.look.number if facts.look else number), parts
+
+
+def _load_parts(board: Board, chosen: ChosenRange, number: int) -> tuple[int, dict[str, str]]:
+    facts = board.facts(number, TICK)
+    parts = view.load_parts(facts, chosen, board.inspector.past(chosen))
     return (facts.look.number if facts.look else number), parts

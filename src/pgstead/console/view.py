@@ -15,11 +15,13 @@ from pgstead.agent.common.units import counted, format_size
 from pgstead.agent.health.finding import DOWN, STACK_STOPPED
 from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.catalog import Backups
-from pgstead.clusters.inspection import activity, tables
+from pgstead.clusters.inspection import activity, load_texts, tables
+from pgstead.clusters.inspection.load import Load
 from pgstead.clusters.inspection.texts import duration, percent
 from pgstead.console.curves import lag, latency, rates
 from pgstead.console.facts import Facts
-from pgstead.console.inside import Inside
+from pgstead.console.inside import RANGES, ChosenRange, Inside, Past
+from pgstead.console.load_chart import layer_of, load_chart
 from pgstead.console.record import BALANCER, WRITERS, Outage, leader
 from pgstead.engine import plan_words
 from pgstead.engine.plan import ETCD, MACHINE, RUNNING, Action, Change, Plan
@@ -40,6 +42,9 @@ PARTS = ("headline", "picture", "aside", "lag", "writes", "plan", "backups", "co
 
 DATABASE_PARTS = ("summary", "servers", "transactions", "sessions", "queries", "tables", "connect")
 """Those of its page about the database."""
+
+LOAD_PARTS = ("chart", "peaks", "statements", "blockers", "waits", "machines")
+"""Those of its page about the load, each after `load-`."""
 
 POSTGRES = (*WRITERS, "sync standby", "quorum standby", "replica", "primary", "patroni")
 """The roles of PostgreSQL's servers in `status`; the last is that of one which does not answer."""
@@ -142,6 +147,30 @@ def database_parts(facts: Facts, inside: Inside) -> dict[str, str]:
 def database_page(facts: Facts, inside: Inside, others: Sequence[tuple[str, str]] = ()) -> str:
     shown = database_parts(facts, inside)
     return _render("database.html.j2", facts=facts, parts=shown, others=others)
+
+
+def load_parts(facts: Facts, chosen: ChosenRange, past: Past) -> dict[str, str]:
+    """The HTML of each part of the page about a stack's load."""
+    load = past.load if isinstance(past.load, Load) else None
+    known = {
+        "past": past,
+        "load": load,
+        "is_known": load is not None and load.has_samples,
+        "chart": load_chart(load, past.events) if load else None,
+        "chosen": chosen,
+        "ranges": RANGES,
+        "words": load_texts,
+        "layer_of": layer_of,
+        "command": partial(command, facts),
+    }
+    return {f"load-{name}": _render(f"load-{name}.html.j2", **known) for name in LOAD_PARTS}
+
+
+def load_page(
+    facts: Facts, chosen: ChosenRange, past: Past, others: Sequence[tuple[str, str]] = ()
+) -> str:
+    shown = load_parts(facts, chosen, past)
+    return _render("load.html.j2", facts=facts, parts=shown, others=others)
 
 
 def _inside_headline(facts: Facts, inside: Inside) -> Headline:

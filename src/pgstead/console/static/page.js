@@ -49,7 +49,7 @@ function say(state, words) {
 function listen() {
   clearTimeout(again);
   events?.close();
-  events = new EventSource("events");
+  events = new EventSource(`events${location.search}`);
   heard = Date.now();
   events.onmessage = (message) => {
     heard = Date.now();
@@ -140,6 +140,43 @@ document.addEventListener("click", (event) => {
   if (close !== undefined) button.closest("dialog").close();
   if (kind !== undefined) start(button);
   if (text !== undefined) copy(button);
+});
+
+// Dragging across the chart of the load opens that range, and a click opens the minutes around it.
+let drag = null;
+
+function shareOf(chart, event) {
+  const box = chart.getBoundingClientRect();
+  return Math.min(1, Math.max(0, (event.clientX - box.left) / box.width));
+}
+
+function select(from, to) {
+  const selection = drag.chart.querySelector(".selection");
+  selection.setAttribute("x", `${100 * Math.min(from, to)}%`);
+  selection.setAttribute("width", `${100 * Math.abs(to - from)}%`);
+}
+
+document.addEventListener("pointerdown", (event) => {
+  const chart = event.button === 0 && event.target.closest(".areas");
+  drag = chart ? { chart, from: shareOf(chart, event) } : null;
+});
+
+document.addEventListener("pointermove", (event) => drag && select(drag.from, shareOf(drag.chart, event)));
+
+document.addEventListener("pointercancel", () => {
+  if (drag) select(0, 0);
+  drag = null;
+});
+
+document.addEventListener("pointerup", (event) => {
+  if (!drag) return;
+  const [since, until] = [drag.chart.dataset.since, drag.chart.dataset.until].map(Number);
+  const shares = [drag.from, shareOf(drag.chart, event)].sort((a, b) => a - b);
+  const margin = shares[1] - shares[0] < 0.005 ? 0.025 : 0;
+  const moment = (share) => since + share * (until - since);
+  select(0, 0);
+  drag = null;
+  location.search = `since=${Math.floor(moment(shares[0] - margin))}&until=${Math.ceil(moment(shares[1] + margin))}`;
 });
 
 document.addEventListener("visibilitychange", listen);
