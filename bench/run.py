@@ -17,6 +17,7 @@ import looking
 import machine
 import pooler
 import quickstart
+import sampling
 import scale
 import servers
 import speed
@@ -34,6 +35,7 @@ if __name__ == "__main__":
         idle,
         looking,
         inspection,
+        sampling,
         hosts,
         backup,
         archive,

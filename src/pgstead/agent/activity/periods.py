@@ -75,20 +75,20 @@ class Usage:
     waits: dict[str, int] = field(default_factory=dict)
     clients: dict[str, int] = field(default_factory=dict)
     calls: int = 0
-    milliseconds: int = 0
+    microseconds: int = 0
     rows: int = 0
 
     @property
     def weight(self) -> float:
         """Samples may miss a short statement, and the totals lack one that has not ended."""
-        return max(self.seconds, self.milliseconds / 1000)
+        return max(self.seconds, self.microseconds / 1e6)
 
     def add(self, other: Usage) -> None:
         self.seconds += other.seconds
         add_counts(self.waits, other.waits)
         add_counts(self.clients, other.clients)
         self.calls += other.calls
-        self.milliseconds += other.milliseconds
+        self.microseconds += other.microseconds
         self.rows += other.rows
 
 

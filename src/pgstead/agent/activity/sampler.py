@@ -38,13 +38,14 @@ class Trouble:
 
     def __init__(self, what: str) -> None:
         self._what = what
-        self._is_failing = False
+        self._reason = ""
 
-    def note(self, reason: object = None) -> None:
-        if (reason is not None) != self._is_failing:
-            outcome = "works again" if reason is None else f"has stopped: {reason}"
+    def note(self, failure: object = "") -> None:
+        reason = str(failure)
+        if reason != self._reason:
+            outcome = f"has stopped: {reason}" if reason else "works again"
             log_line(f"activity: {self._what} {outcome}")
-        self._is_failing = reason is not None
+        self._reason = reason
 
 
 class Recorder:
@@ -64,24 +65,25 @@ class Recorder:
                 reason = self._write(int(moment // MINUTE * MINUTE), period)
             except (OSError, sqlite3.Error) as error:
                 reason = str(error)
-                self._close()
+                self.close()
                 if isinstance(error, sqlite3.Error) and is_damage(error):
                     reason = f"{self._file} is damaged ({error}), and is replaced by an empty file"
                     remove_store(self._file)
-            self.is_stopped = reason is not None
+            self.is_stopped = bool(reason)
             self._trouble.note(reason)
 
-    def _write(self, minute: int, period: Period) -> str | None:
+    def _write(self, minute: int, period: Period) -> str:
+        """Gives the reason if it writes nothing."""
         if not has_room(self._file):
             return "the disk is nearly full"
         if not os.path.exists(self._file):  # somebody has deleted it
-            self._close()
+            self.close()
             remove_store(self._file)
         self._store = self._store or Store(self._file, writes=True)
         self._store.add(minute, period)
-        return None
+        return ""
 
-    def _close(self) -> None:
+    def close(self) -> None:
         if self._store is not None:
             self._store.close()
         self._store = None

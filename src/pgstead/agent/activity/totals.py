@@ -32,7 +32,7 @@ _KEY = "concat_ws(' ', userid, dbid, queryid)"
 
 class Totals(NamedTuple):
     calls: int
-    milliseconds: int
+    microseconds: int
     rows: int
 
 
@@ -72,12 +72,12 @@ class TotalsReader:
         self, before: Mapping[str, Totals] | None, session: SqlSession, function: str, levels: str
     ) -> Period:
         rows = session.rows(
-            f"select {_KEY}, calls, (total_exec_time + total_plan_time)::bigint, rows"
+            f"select {_KEY}, calls, (1000 * (total_exec_time + total_plan_time))::bigint, rows"
             f" from {function}(false) where {levels} and calls > 0"
         )
         self._before = {key: Totals(*map(int, figures)) for key, *figures in rows}
         added = {} if before is None else added_totals(before, self._before)
-        costliest = nlargest(_MOST_STATEMENTS, added, key=lambda key: added[key].milliseconds)
+        costliest = nlargest(_MOST_STATEMENTS, added, key=lambda key: added[key].microseconds)
         if len(self._texts) > _MOST_TEXTS:
             self._texts.clear()
         # For any text, the server reads the file with all of them.
@@ -91,7 +91,7 @@ class TotalsReader:
         period = Period()
         for key in costliest:
             if statement := self._texts.get(key):
-                calls, milliseconds, returned = added[key]
-                usage = Usage(calls=calls, milliseconds=milliseconds, rows=returned)
+                calls, microseconds, returned = added[key]
+                usage = Usage(calls=calls, microseconds=microseconds, rows=returned)
                 period.statements.setdefault(statement, Usage()).add(usage)
         return period

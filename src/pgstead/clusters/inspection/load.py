@@ -126,6 +126,11 @@ class SampledStatement:
     mean_seconds: float | None
     rows: int | None
 
+    @property
+    def telling_mean(self) -> float | None:
+        """None if it would mislead: the wait for a table's lock precedes the time that counts."""
+        return None if next(iter(self.waits), "") == "Lock:relation" else self.mean_seconds
+
 
 @dataclass(frozen=True, slots=True)
 class Blocker:
@@ -334,7 +339,7 @@ def _statement(
         _clients(largest(usage.clients, len(usage.clients))),
         tuple(machine for machine, period in periods.items() if text in period.statements),
         usage.calls or None,
-        usage.milliseconds / 1000 / usage.calls if usage.calls else None,
+        usage.microseconds / 1e6 / usage.calls if usage.calls else None,
         usage.rows if usage.calls else None,
     )
 

@@ -89,9 +89,9 @@ def queue_summary(queue: PoolerQueue) -> str:
 def statement_summary(statement: SampledStatement) -> str:
     """Its calls, and its busiest client."""
     parts = []
-    if statement.calls and statement.mean_seconds is not None:
-        mean = texts.duration(statement.mean_seconds)
-        parts.append(f"{counted(statement.calls, 'call')} of {mean} on average")
+    if statement.calls:
+        mean = f" of {texts.duration(statement.telling_mean)}" if statement.telling_mean else ""
+        parts.append(f"{counted(statement.calls, 'call')}{mean}")
     if statement.clients:
         parts.append(f"{statement.clients[0]}{' and others' if statement.clients[1:] else ''}")
     return ", ".join(parts)

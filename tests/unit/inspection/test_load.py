@@ -1,0 +1,168 @@
+"""Incidents are found in a range, across members, and a time without samples is never idle."""
+
+import random
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, datetime
+from io import StringIO
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from pgstead.agent.activity.periods import HOUR, MINUTE, SLOT, Blocking, Period, joined_key
+from pgstead.agent.activity.sessions import head_of_queue
+from pgstead.agent.activity.store import WEEK, Store
+from pgstead.agent.activity.totals import Totals, added_totals
+from pgstead.cli.inspection import with_subcommand
+from pgstead.cli.inspection_load_view import show_load
+from pgstead.clusters.inspection.load import Load, Span, span_of
+from pgstead.console import view
+from pgstead.console.facts import Facts
+from pgstead.console.inside import ChosenRange, Past
+from pgstead.errors import SpecError
+from support.activity import CLIENT, load_of, slot_of
+
+START = 1_800_000_000
+LOCKED, BURST, FAILOVER = (START + minutes * MINUTE + 10 for minutes in (70, 78, 150))
+END = START + 3 * HOUR
+FACTS = Facts("shop", Path("shop.yaml"), datetime(2026, 5, 1, tzinfo=UTC))
+
+
+def sampled(start: int, chance: random.Random, *, primary: bool) -> Period:
+    """A primary always has about three busy sessions, and each incident adds only one."""
+    sessions = {("select usual", "CPU"): chance.randint(12, 18)} if primary else {}
+    if primary and LOCKED <= start < LOCKED + 35:
+        sessions["select victim", "Lock:relation"] = SLOT
+    if primary and BURST <= start < BURST + 15:
+        sessions["select report", "IO:DataFileRead"] = SLOT
+    period = slot_of(start, sessions, primary=primary)
+    if "Lock:relation" in period.waits:
+        blocking = Blocking(42, start, start + 4, SLOT, SLOT, 1, {"select victim": SLOT})
+        period.blockers[joined_key("idle in transaction", "lock orders", CLIENT)] = blocking
+    return period
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    """`old` leads until it dies, and then `new` does."""
+    folder = tmp_path_factory.mktemp("samples")
+    chance = random.Random(1)
+    for machine, end in (("old", FAILOVER), ("new", END)):
+        with closing(Store(str(folder / machine), writes=True)) as store:
+            for start in range(START, end, SLOT):
+                primary = machine == "old" or start >= FAILOVER
+                store.add(start - start % MINUTE, sampled(start, chance, primary=primary))
+    return {machine: folder / machine for machine in ("old", "new")}
+
+
+def printed(load: Load) -> str:
+    output = StringIO()
+    show_load(load, Console(file=output, width=200))
+    return output.getvalue()
+
+
+@pytest.mark.parametrize(
+    "span", [span_of(END, at=LOCKED + 10 * MINUTE), Span(END - WEEK, END)], ids=["at", "week"]
+)
+def test_short_incidents_stand_out_from_a_higher_usual_load(
+    files: dict[str, Path], span: Span
+) -> None:
+    load = load_of(span, **files)
+    lock, burst = (peak for peak in load.peaks if peak.machine == "old")
+    assert (lock.since.timestamp(), lock.until.timestamp()) == (LOCKED, LOCKED + 35)
+    assert (lock.wait, lock.statement.statement) == ("Lock:relation", "select victim")
+    assert (lock.blocker.pid, lock.blocker.client.seconds) == (42, 35)
+    assert (burst.since.timestamp(), burst.statement.statement) == (BURST, "select report")
+    assert burst.blocker is None
+    assert "session 42, idle in transaction, app@shop web: blocked 1 session" in printed(load)
+
+
+def test_a_steady_load_has_no_peak(files: dict[str, Path]) -> None:
+    assert "No peak stands out." in printed(load_of(Span(START, START + HOUR), **files))
+
+
+def test_hours_and_minutes_add_up_to_the_same(files: dict[str, Path]) -> None:
+    parts = (Span(START + MINUTE, START + 2 * HOUR), Span(START + 2 * HOUR, END - MINUTE))
+    whole = load_of(Span(START + MINUTE, END - MINUTE), **files)
+    assert whole.waits[0].seconds == sum(load_of(span, **files).waits[0].seconds for span in parts)
+
+
+def test_the_load_goes_on_across_a_failover_and_the_dead_member_is_named(
+    files: dict[str, Path],
+) -> None:
+    load = load_of(span_of(END, at=FAILOVER), **files)
+    assert load.statements[0].machines == ("old", "new")
+    assert all(2 < point.sessions["CPU"] < 4 for point in load.curve)
+    assert (load.curve[0].missing, load.curve[-1].missing) == ((), ("old",))
+    old, new = load.members
+    assert ([gap.since.timestamp() for gap in old.gaps], new.gaps) == ([FAILOVER], ())
+    assert "no samples from" in printed(load)
+    assert 'class="incomplete"' in view.load_page(FACTS, ChosenRange(), Past(load))
+
+
+def test_a_time_without_samples_is_unknown(files: dict[str, Path]) -> None:
+    load = load_of(Span(START - HOUR, START), **files)
+    assert {point.sessions for point in load.curve} == {None}
+    assert {member.sessions for member in load.members} == {None}
+    for text in (printed(load), view.load_page(FACTS, ChosenRange(), Past(load))):
+        assert "its load is unknown" in text
+        assert "No session was active" not in text
+
+
+def test_what_a_client_has_named_stays_text_in_the_console_and_the_terminal(tmp_path: Path) -> None:
+    markup = '"><img src=x>[/bold]\x1b[2J'
+    client = joined_key(markup, markup, markup)
+    period = slot_of(START, {(markup, f"Lock:{markup}"): 5})
+    period.statements[markup].clients = period.clients = {client: 5}
+    period.blockers[joined_key(markup, markup, client)] = Blocking(
+        1, START, START, 1, 1, 1, {markup: 1}
+    )
+    period.slots |= {start: replace(period.slots[START], waits={}) for start in (START + 5,)}
+    with closing(Store(str(tmp_path / "db"), writes=True)) as store:
+        store.add(START, period)
+    load = load_of(Span(START, START + MINUTE), db=tmp_path / "db")
+    parts = view.load_parts(FACTS, ChosenRange(), Past(load, ((load.since, markup, markup),)))
+    assert not any("<img" in html for html in parts.values())
+    assert all("&lt;img" in html for name, html in parts.items() if name != "load-machines")
+    assert "[/bold]\\x1b[2J" in printed(load)
+    assert "\x1b" not in printed(load)
+
+
+@pytest.mark.parametrize(
+    ("moments", "message"),
+    [
+        ({"at": START, "since": START}, "cannot be given with"),
+        ({"at": END + 1}, "in the future"),
+        ({"since": START + 1, "until": START}, "would begin at"),
+        ({"since": -1}, "before 1970"),
+    ],
+)
+def test_a_range_that_is_none_is_refused(moments: dict[str, int], message: str) -> None:
+    with pytest.raises(SpecError, match=message):
+        span_of(END, **moments)
+
+
+@pytest.mark.parametrize(
+    "query", ["last=x", "last=-1", "since=5", "last=5&until=6", "last=" + "9" * 11]
+)
+def test_the_console_refuses_an_address_without_a_range(query: str) -> None:
+    with pytest.raises(SpecError, match="in seconds"):
+        ChosenRange.from_query(query)
+
+
+def test_a_time_needs_no_subcommand() -> None:
+    assert with_subcommand(["a.yaml", "--at=1h"]) == ["load", "a.yaml", "--at=1h"]
+    for arguments in ([], ["--help"], ["load", "--at", "1h"], ["queries", "--since", "1h"]):
+        assert with_subcommand(arguments) == arguments
+
+
+def test_the_blocker_is_the_head_of_the_queue() -> None:
+    assert head_of_queue("select", {"select": ["alter"], "alter": ["idle"]}) == "idle"
+    assert head_of_queue("a", {"a": ["b"], "b": ["a"]}) == "b"
+
+
+def test_totals_that_were_reset_count_from_zero() -> None:
+    before = {"grown": Totals(5, 50, 5), "reset": Totals(9, 90, 9), "same": Totals(1, 1, 1)}
+    now = {**before, "grown": Totals(7, 80, 6), "reset": Totals(2, 20, 2), "new": Totals(1, 5, 0)}
+    assert added_totals(before, now) == {"grown": (2, 30, 1), "reset": (2, 20, 2), "new": (1, 5, 0)}
