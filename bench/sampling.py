@@ -1,4 +1,4 @@
-"""What the sampling of sessions costs, idle and under pgbench; and how long a week takes to read."""
+"""What the sampling of sessions costs, idle and under pgbench, and how fast a week is read."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def transactions_per_second(uri: str) -> float:
 
 
 def pgbench_pair(member: Member, uri: str, *, sampled_first: bool) -> tuple[float, float]:
-    """The percent of transactions that are lost, and the percent of a core that the sampling takes."""
+    """In percent: the transactions that are lost, and the sampling's share of a core."""
     rates = {}
     before = member.used()
     for is_sampled in (sampled_first, not sampled_first):
