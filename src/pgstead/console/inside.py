@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from datetime import datetime
 from functools import lru_cache
 from threading import Lock
 from typing import TypeVar
@@ -16,6 +15,7 @@ from urllib.parse import parse_qsl
 
 from pgstead.agent.activity.periods import HOUR, MINUTE
 from pgstead.agent.activity.store import WEEK
+from pgstead.agent.timeline.entries import Entry
 from pgstead.clusters.inspection.activity import Activity
 from pgstead.clusters.inspection.load import Load, Span, span_of
 from pgstead.clusters.inspection.queries import Queries
@@ -23,6 +23,7 @@ from pgstead.clusters.inspection.tables import Tables
 from pgstead.console.curves import PAUSE, Figure
 from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
 from pgstead.operations import inspection
+from pgstead.operations.history import read_timeline
 from pgstead.operations.session import Session
 from pgstead.operations.status.poller import Slowly
 
@@ -84,11 +85,11 @@ class ChosenRange:
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """The load of a range, None until it is read, and the time, kind and text of its events."""
+    """The load of a range, None until it is read, and its events, the oldest first."""
 
     load: Load | PgsteadError | None = None
-    events: tuple[tuple[datetime, str, str], ...] = ()
-    events_error: str = ""
+    events: tuple[Entry, ...] = ()
+    missing_events: tuple[str, ...] = ()
 
 
 class Rates:
@@ -146,7 +147,12 @@ class Inspector:
         load = self._ask(
             lambda session: inspection.load(session, chosen.span(time.time()), limit=ROWS)
         )
-        return Past(load)
+        if isinstance(load, PgsteadError):
+            return Past(load)
+        timeline = self._ask(lambda session: read_timeline(session, load.since, load.until))
+        if isinstance(timeline, PgsteadError):
+            return Past(load, missing_events=(timeline.message,))
+        return Past(load, timeline.entries[::-1], timeline.unasked)
 
     def latest(self) -> Inside:
         """What is known; starts the polls that are due."""

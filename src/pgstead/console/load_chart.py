@@ -9,7 +9,8 @@ from datetime import datetime
 from itertools import groupby
 
 from pgstead.agent.activity.periods import HOUR, LOCK, MINUTE, ON_CPU
-from pgstead.clusters.inspection.load import Load, Point, meaning_of
+from pgstead.agent.timeline.entries import Entry
+from pgstead.clusters.inspection.load import Load, Point, clock, meaning_of
 from pgstead.console.curves import HEIGHT, NARROWEST, WIDTH
 
 LAYERS = (ON_CPU, "IO", "LWLock", "IPC", "Client", "Timeout", "other", LOCK)
@@ -59,8 +60,8 @@ class LoadChart:
     events: tuple[Mark, ...]
 
 
-def load_chart(load: Load, events: Iterable[tuple[datetime, str, str]]) -> LoadChart:
-    """Each event is a time, a kind and a text."""
+def load_chart(load: Load, events: Iterable[Entry]) -> LoadChart:
+    """An event that began before the range is marked at its start."""
     since = load.since.timestamp()
     seconds = max(1.0, load.until.timestamp() - since)
 
@@ -91,7 +92,10 @@ def load_chart(load: Load, events: Iterable[tuple[datetime, str, str]]) -> LoadC
         tuple(incomplete),
         tuple(band(peak.since.timestamp(), peak.until.timestamp()) for peak in load.peaks),
         tuple(mark(*tick) for tick in _ticks(load.since, seconds)),
-        tuple(mark(at.timestamp(), text, kind) for at, kind, text in events),
+        tuple(
+            mark(max(since, event.at.timestamp()), f"{clock(event.at)} {event.text}", event.kind)
+            for event in events
+        ),
     )
 
 

@@ -14,6 +14,7 @@ from pgstead.agent.activity.periods import HOUR, MINUTE, SLOT, Blocking, Period,
 from pgstead.agent.activity.sessions import head_of_queue
 from pgstead.agent.activity.store import WEEK, Store
 from pgstead.agent.activity.totals import Totals, added_totals
+from pgstead.agent.timeline.entries import Entry
 from pgstead.cli.inspection import with_subcommand
 from pgstead.cli.inspection_load_view import show_load
 from pgstead.clusters.inspection.load import Load, Span, span_of
@@ -122,7 +123,7 @@ def test_what_a_client_has_named_stays_text_in_the_console_and_the_terminal(tmp_
     with closing(Store(str(tmp_path / "db"), writes=True)) as store:
         store.add(START, period)
     load = load_of(Span(START, START + MINUTE), db=tmp_path / "db")
-    parts = view.load_parts(FACTS, ChosenRange(), Past(load, ((load.since, markup, markup),)))
+    parts = view.load_parts(FACTS, ChosenRange(), Past(load, (Entry(load.since, markup, markup),)))
     assert not any("<img" in html for html in parts.values())
     assert all("&lt;img" in html for name, html in parts.items() if name != "load-machines")
     assert "[/bold]\\x1b[2J" in printed(load)
