@@ -18,6 +18,7 @@ from pgstead.agent.activity.periods import (
     gauges_of,
     joined_key,
     records_as_json,
+    short_key,
     wait_type,
 )
 from pgstead.agent.activity.report import report
@@ -35,6 +36,7 @@ def slot_of(start: int, sessions: Mapping[tuple[str, str], int], *, primary: boo
         usage = Usage(seconds, {wait: seconds}, {CLIENT: seconds})
         period.add(Period(waits=usage.waits, clients=usage.clients, statements={statement: usage}))
         add_counts(period.slots[start].waits, {wait_type(wait): seconds})
+        add_counts(period.slots[start].statements, {short_key(statement): seconds})
     return period
 
 
@@ -52,6 +54,7 @@ def crowded_minute(minute: int, chance: random.Random) -> Period:
         seconds = chance.randrange(1, 20)
         usage = Usage(seconds, {chance.choice(_WAITS): seconds}, {client: seconds}, 9, 10**6, 9)
         period.statements[statement] = usage
+        chance.choice(list(period.slots.values())).statements[short_key(statement)] = seconds
         add_counts(period.waits, usage.waits)
         add_counts(period.clients, usage.clients)
         if number % 30 == 0:

@@ -31,12 +31,14 @@ FACTS = Facts("shop", Path("shop.yaml"), datetime(2026, 5, 1, tzinfo=UTC))
 
 
 def sampled(start: int, chance: random.Random, *, primary: bool) -> Period:
-    """A primary always has about three busy sessions, and each incident adds only one."""
+    """A primary always has about four sessions with the waits to which an incident adds one."""
     sessions = {("select usual", "CPU"): chance.randint(12, 18)} if primary else {}
+    if primary:
+        sessions["update hot", "Lock:transactionid"] = chance.randint(4, 8)
     if primary and LOCKED <= start < LOCKED + 35:
         sessions["select victim", "Lock:relation"] = SLOT
     if primary and BURST <= start < BURST + 15:
-        sessions["select report", "IO:DataFileRead"] = SLOT
+        sessions["select report", "CPU"] = SLOT
     period = slot_of(start, sessions, primary=primary)
     if "Lock:relation" in period.waits:
         blocking = Blocking(42, start, start + 4, SLOT, SLOT, 1, {"select victim": SLOT})
@@ -77,6 +79,16 @@ def test_short_incidents_stand_out_from_a_higher_usual_load(
     assert (burst.since.timestamp(), burst.statement.statement) == (BURST, "select report")
     assert burst.blocker is None
     assert "session 42, idle in transaction, app@shop web: blocked 1 session" in printed(load)
+
+
+def test_a_wait_that_slows_many_statements_a_little_is_a_peak(tmp_path: Path) -> None:
+    with closing(Store(str(tmp_path / "db"), writes=True)) as store:
+        for start in range(START, START + 5 * MINUTE, SLOT):
+            count = 20 if start // MINUTE == START // MINUTE + 2 else 0
+            sessions = {(f"select c{start}_{n}", "IO:DataFileRead"): 1 for n in range(count)}
+            store.add(start - start % MINUTE, slot_of(start, sessions))
+    (peak,) = load_of(Span(START, START + 5 * MINUTE), db=tmp_path / "db").peaks
+    assert (peak.wait, peak.sessions) == ("IO:DataFileRead", 4)
 
 
 def test_a_steady_load_has_no_peak(files: dict[str, Path]) -> None:

@@ -55,4 +55,4 @@ def test_metrics_may_be_elsewhere_or_nowhere(make: Make, server: Tree) -> None:
 
 
 def test_where_a_kernel_is_shared_nobody_has_metrics(make: Make, server: Tree) -> None:
-    assert [one.name for one in make(server).software.services] == ["postgres"]
+    assert [one.name for one in make(server).software.services] == ["postgres", "agent"]

@@ -377,8 +377,8 @@ def test_packages_are_those_of_the_version(make: Make, patroni: Tree) -> None:
     def names(machine: Machine) -> list[str]:
         return [package.name for package in machine.software.packages]
 
-    assert names(make(patroni)) == ["postgresql", "patroni"]
-    assert names(make(patroni, postgresql="15.18")) == ["postgresql-15", "patroni"]
+    assert names(make(patroni)) == ["postgresql", "patroni", "python3"]
+    assert names(make(patroni, postgresql="15.18")) == ["postgresql-15", "patroni", "python3"]
     wanted = _with(patroni, "postgres", version=17)
     assert names(make(wanted, platform="memory"))[:2] == ["postgresql-17", "python3-venv"]
 

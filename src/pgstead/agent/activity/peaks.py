@@ -1,15 +1,15 @@
-"""Finds the times in which a server's load was far above its usual one. Pure.
+"""Finds the times in which a statement, or a type of wait, was far above its usual level. Pure.
 
-Each type of wait has its own usual level, so that one session behind a lock stands out among many
-that use the processor.
+Each has its own usual level, so that one session behind a lock stands out among many busy ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
-from pgstead.agent.activity.periods import SLOT, Slot
+from pgstead.agent.activity.periods import SLOT, SLOT_STATEMENTS, Slot
 
 _LEAST_SECONDS = 4
 """Of sessions above the usual level. Less may be chance."""
@@ -19,54 +19,97 @@ _LEAST_RISE = 0.3
 
 _LONGEST_LULL = 2 * SLOT
 
+_REPETITION = 0.25
+"""Each further rise of the same thing counts so much, so that it leaves room for other causes."""
+
+Series = Callable[[Slot], Mapping[str, int]]
+
+
+def by_statement(slot: Slot) -> Mapping[str, int]:
+    return slot.statements
+
+
+def by_wait(slot: Slot) -> Mapping[str, int]:
+    return slot.waits
+
 
 @dataclass
 class Rise:
-    """`excess` are the seconds of sessions above the usual level, by type of wait."""
+    """Of the `key` in a `series`. `excess` are the seconds of sessions above the `usual` number."""
 
+    series: Series
+    key: str
+    usual: float
     since: int
     until: int
-    excess: dict[str, float] = field(default_factory=dict)
+    excess: float = 0.0
+    rank: float = 0.0
 
-    @property
-    def size(self) -> float:
-        return sum(self.excess.values())
+    def overlap(self, other: Rise) -> int:
+        """In seconds."""
+        return max(0, min(self.until, other.until) - max(self.since, other.since))
 
 
-def usual_levels(slots: Mapping[int, Slot]) -> dict[str, float]:
-    """For each type of wait, the number of sessions that is still normal: by median and spread."""
+def ranked_rises(slots: Mapping[int, Slot], length: int) -> list[Rise]:
+    """In slots of that `length`, the most notable first.
+
+    The rise of a wait is left out if those of single statements explain it.
+    """
+    of_statements = find_rises(slots, length, by_statement, _usual(slots, by_statement))
+    of_statements.sort(key=lambda rise: -rise.excess)
+
+    def explained(rise: Rise) -> float:
+        parts = of_statements[:100]
+        return sum(part.excess * rise.overlap(part) / (part.until - part.since) for part in parts)
+
+    of_waits = find_rises(slots, length, by_wait, _usual(slots, by_wait))
+    rises = of_statements + [rise for rise in of_waits if explained(rise) < rise.excess / 2]
+    earlier: Counter[str] = Counter()
+    for rise in sorted(rises, key=lambda rise: -rise.excess):
+        rise.rank = rise.excess * _REPETITION ** earlier[rise.key]
+        earlier[rise.key] += 1
+    return sorted(rises, key=lambda rise: -rise.rank)
+
+
+def _usual(slots: Mapping[int, Slot], series: Series) -> dict[str, float]:
+    """For each key, the number of sessions that is still normal.
+
+    A statement that a full slot lacks may have been just below the last one there.
+    """
     loads: dict[str, list[float]] = {}
+    cut_off = []
     for slot in slots.values():
-        for wait, seconds in slot.waits.items():
-            loads.setdefault(wait, []).append(seconds / slot.samples)
-    levels = {}
-    for wait, seen in loads.items():
-        values = [0.0] * (len(slots) - len(seen)) + seen
-        median = _median(values)
-        levels[wait] = 1.5 * median + 3 * _median([abs(value - median) for value in values])
-    return levels
+        for key, seconds in series(slot).items():
+            loads.setdefault(key, []).append(seconds / slot.samples)
+        if series is by_statement and len(slot.statements) >= SLOT_STATEMENTS:
+            cut_off.append(min(slot.statements.values()) / slot.samples)
+    least = _normal_limit(cut_off, len(slots))
+    return {key: max(least, _normal_limit(seen, len(slots))) for key, seen in loads.items()}
 
 
-def _median(values: list[float]) -> float:
-    return sorted(values)[(len(values) - 1) // 2]
+def _normal_limit(seen: list[float], count: int) -> float:
+    """By the median and the spread of `count` values, of which those not `seen` are zero."""
+    if 2 * len(seen) <= count:
+        return 0.0
+    values = sorted([0.0] * (count - len(seen)) + seen)
+    median = values[count // 2]
+    return 1.5 * median + 3 * sorted(abs(value - median) for value in values)[count // 2]
 
 
-def find_rises(slots: Mapping[int, Slot], length: int, usual: Mapping[str, float]) -> list[Rise]:
-    """The rises in slots of that `length`, the largest first."""
+def find_rises(
+    slots: Mapping[int, Slot], length: int, series: Series, usual: Mapping[str, float]
+) -> list[Rise]:
+    """Those of the keys in `usual`, by their start."""
     rises: list[Rise] = []
+    latest: dict[str, Rise] = {}
+    least = min(_LEAST_RISE * length, _LEAST_SECONDS)
     for start, slot in sorted(slots.items()):
-        above = {
-            wait: seconds - usual.get(wait, 0.0) * slot.samples
-            for wait, seconds in slot.waits.items()
-        }
-        excess = {wait: seconds for wait, seconds in above.items() if seconds > 0}
-        if sum(excess.values()) < min(_LEAST_RISE * length, _LEAST_SECONDS):
-            continue
-        if not rises or start - rises[-1].until > _LONGEST_LULL:
-            rises.append(Rise(start, start))
-        rise = rises[-1]
-        rise.until = start + length
-        for wait, seconds in excess.items():
-            rise.excess[wait] = rise.excess.get(wait, 0.0) + seconds
-    large = (rise for rise in rises if rise.size >= _LEAST_SECONDS)
-    return sorted(large, key=lambda rise: -rise.size)
+        for key, seconds in series(slot).items():
+            if key not in usual or (excess := seconds - usual[key] * slot.samples) < least:
+                continue
+            if key not in latest or start - latest[key].until > _LONGEST_LULL:
+                latest[key] = Rise(series, key, usual[key], start, start)
+                rises.append(latest[key])
+            latest[key].until = start + length
+            latest[key].excess += excess
+    return [rise for rise in rises if rise.excess >= _LEAST_SECONDS]

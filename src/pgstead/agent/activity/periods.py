@@ -7,6 +7,7 @@ the fields are those in the stored file.
 from __future__ import annotations
 
 import json
+import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from heapq import nlargest
@@ -19,6 +20,9 @@ SLOT, MINUTE, HOUR = 5, 60, 3600
 ON_CPU, LOCK = "CPU", "Lock"
 """The wait of a session that reports none, and the type of the waits that have a blocker."""
 
+SLOT_STATEMENTS = 10
+"""Statements that are kept of one slot."""
+
 _DETAILS = 5
 """Waits, clients or victims that are kept of one statement or blocker."""
 
@@ -30,6 +34,11 @@ def joined_key(*names: str) -> str:
 
 def names_in(key: str) -> list[str]:
     return key.split("\0")
+
+
+def short_key(statement: str) -> str:
+    """Stands for a statement in a slot."""
+    return f"{zlib.crc32(statement.encode()):x}"
 
 
 def wait_type(wait: str) -> str:
@@ -55,13 +64,18 @@ def _heaviest(
 
 @dataclass
 class Slot:
-    """A point of the curve: its samples, those taken on a primary, and the seconds by wait type."""
+    """A point of the curve: its samples, and those of them that were taken on a primary.
+
+    `waits` are the seconds by type of wait, and `statements` those by `short_key`.
+    """
 
     samples: int = 0
     as_primary: int = 0
     waits: dict[str, int] = field(default_factory=dict)
+    statements: dict[str, int] = field(default_factory=dict)
 
     def add(self, other: Slot) -> None:
+        add_counts(self.statements, other.statements)
         self.samples += other.samples
         self.as_primary += other.as_primary
         add_counts(self.waits, other.waits)
@@ -183,6 +197,12 @@ class Period:
         blockers = _heaviest(self.blockers, most, lambda blocking: blocking.waited)
         return replace(
             self,
+            slots={
+                start: replace(
+                    slot, statements=largest(slot.statements, min(most, SLOT_STATEMENTS))
+                )
+                for start, slot in self.slots.items()
+            },
             clients=largest(self.clients, most),
             statements={
                 statement: replace(

@@ -10,17 +10,22 @@ import sqlite3
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from dataclasses import replace
+from functools import cache, partial
+from itertools import islice
 from typing import Any
 
-from pgstead.agent.activity.peaks import Rise, find_rises, usual_levels
+from pgstead.agent.activity.peaks import Rise, find_rises, ranked_rises
 from pgstead.agent.activity.periods import (
     HOUR,
     LOCK,
     MINUTE,
+    ON_CPU,
     SLOT,
     Period,
-    Usage,
+    largest,
     records_as_json,
+    short_key,
     wait_type,
 )
 from pgstead.agent.activity.store import NewerFormat, Store, has_room
@@ -45,20 +50,11 @@ def summary(store: Store, since: int, until: int, step: int) -> dict[str, Any]:
     """The `period` with slots of that `step`, the `gaps` in its samples, and its `peaks`."""
     whole = _read(store, since, until)
     length = slot_length(until - since)
-    usual = usual_levels(whole.slots)
-    peaks = []
-    for rise in find_rises(whole.slots, length, usual)[:MOST_PEAKS]:
-        first = rise.since - rise.since % MINUTE
-        last = rise.until + -rise.until % MINUTE
-        minutes = _read(store, first, last)
-        if slot_length(last - first) < length and (exact := find_rises(minutes.slots, SLOT, usual)):
-            rise.since = min(part.since for part in exact)
-            rise.until = max(part.until for part in exact)
-        peaks.append(_peak(rise, minutes, whole))
+    curve = {start: replace(slot, statements={}) for start, slot in whole.slots.items()}
     return {
-        "period": whole.coarser(step, since).trimmed(MOST_ENTRIES),
+        "period": replace(whole, slots=curve).coarser(step, since).trimmed(MOST_ENTRIES),
         "gaps": list(_gaps(whole.slots, length, since, until)),
-        "peaks": peaks,
+        "peaks": list(islice(_peaks(store, whole, length), MOST_PEAKS)),
     }
 
 
@@ -70,43 +66,70 @@ def _gaps(starts: Iterable[int], length: int, since: int, until: int) -> Iterato
         position = start + length
 
 
+def _peaks(store: Store, whole: Period, length: int) -> Iterator[dict[str, Any]]:
+    """Statements that rose together and had the same wait are one peak."""
+    told: list[tuple[Rise, str]] = []
+    read = cache(partial(_read, store))
+    for rise in ranked_rises(whole.slots, length)[: 4 * MOST_PEAKS]:
+        first = rise.since - rise.since % MINUTE
+        last = rise.until + -rise.until % MINUTE
+        minutes = read(first, last)
+        if slot_length(last - first) < length and (
+            exact := find_rises(minutes.slots, SLOT, rise.series, {rise.key: rise.usual})
+        ):
+            rise.since = exact[0].since
+            rise.until = exact[-1].until
+        peak = _peak(rise, minutes, whole)
+        if not any(
+            wait == peak["wait"] and 2 * rise.overlap(other) > max(map(_seconds, (rise, other)))
+            for other, wait in told
+        ):
+            told.append((rise, peak["wait"]))
+            yield peak
+
+
+def _seconds(rise: Rise) -> int:
+    return rise.until - rise.since
+
+
 def _peak(rise: Rise, minutes: Period, whole: Period) -> dict[str, Any]:
-    """Its statement is the one whose time in that wait has grown most, not the one with most."""
-    kind = max(rise.excess, key=rise.excess.__getitem__)
-    inside, overall = (sum(s.samples for s in period.slots.values()) for period in (minutes, whole))
-
-    def seconds_in(usage: Usage) -> int:
-        return sum(seconds for wait, seconds in usage.waits.items() if wait_type(wait) == kind)
-
-    def growth(statement: str) -> float:
-        seconds = seconds_in(minutes.statements[statement])
-        elsewhere = max(0, seconds_in(whole.statements.get(statement, Usage())) - seconds)
-        return seconds - elsewhere * inside / max(1, overall - inside)
-
-    waiting = (statement for statement, usage in minutes.statements.items() if seconds_in(usage))
-    statement = max(waiting, key=growth, default=None)
-    counts = minutes.waits if statement is None else minutes.statements[statement].waits
-    waits = (wait for wait in counts if wait_type(wait) == kind)
+    statement, wait = _cause(rise, minutes, whole)
     slots = [slot for start, slot in minutes.slots.items() if rise.since <= start < rise.until]
+    seconds = sum(rise.series(slot).get(rise.key, 0) for slot in slots)
+    blockers = {
+        key: blocking
+        for key, blocking in minutes.blockers.items()
+        if wait_type(wait) == LOCK and blocking.first < rise.until and blocking.last >= rise.since
+    }
+    in_its_way = {key: each for key, each in blockers.items() if statement in each.victims}
     cause = Period(
         waits=minutes.waits,
         statements={} if statement is None else {statement: minutes.statements[statement]},
-        blockers={
-            key: blocking
-            for key, blocking in minutes.blockers.items()
-            if kind == LOCK and blocking.first < rise.until and blocking.last >= rise.since
-        },
+        blockers=in_its_way or blockers,
         host=minutes.host,
     )
     return {
         "since": rise.since,
         "until": rise.until,
-        "size": rise.size,
-        "sessions": sum(sum(slot.waits.values()) for slot in slots)
-        / max(1, sum(slot.samples for slot in slots)),
-        "wait": max(waits, key=counts.__getitem__, default=kind),
+        "rank": rise.rank,
+        "sessions": seconds / max(1, sum(slot.samples for slot in slots)),
+        "wait": wait,
         "cause": cause.trimmed(1),
     }
+
+
+def _cause(rise: Rise, minutes: Period, whole: Period) -> tuple[str | None, str]:
+    """Of the statements and waits that fit the rise, the pair whose time has grown most."""
+    inside, overall = (sum(s.samples for s in period.slots.values()) for period in (minutes, whole))
+    growth: dict[tuple[str | None, str], float] = {}
+    for statement, usage in minutes.statements.items():
+        for wait, seconds in usage.waits.items():
+            if rise.key in (short_key(statement), wait_type(wait)):
+                elsewhere = whole.statements.get(statement, usage).waits.get(wait, 0) - seconds
+                expected = max(0, elsewhere) * inside / max(1, overall - inside)
+                growth[statement, wait] = seconds - expected
+    main_wait = next(iter(largest(minutes.waits, 1)), ON_CPU)
+    return max(growth, key=growth.__getitem__, default=(None, main_wait))
 
 
 def report(file: str, since: int, until: int, step: int) -> dict[str, Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -18,6 +17,7 @@ from pgstead.agent.activity.periods import (
     Usage,
     add_counts,
     joined_key,
+    short_key,
     wait_type,
 )
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
@@ -54,6 +54,14 @@ select current_setting('max_connections')::int - count(*)
   from pg_stat_activity where backend_type = 'client backend'
 """
 """WAL senders, and workers that wait for work or pause on purpose, are active but no load."""
+
+_BLOCKERS = f"""
+with queue as materialized (
+  select pid, pg_blocking_pids(pid) as blockers from unnest(array[{{waiting}}]) as pid)
+select array_to_string(blockers, ' '), {_COLUMNS} from pg_stat_activity left join queue using (pid)
+ where pid in (select unnest(blockers || pid) from queue)
+"""
+"""The waiting sessions and their blockers in one query, since a blocker may be about to commit."""
 
 
 class SampledSession(NamedTuple):
@@ -101,9 +109,10 @@ class SessionSampler:
             add_counts(period.waits, usage.waits)
             add_counts(period.clients, usage.clients)
             add_counts(slot.waits, {wait_type(session.wait): 1})
+            add_counts(slot.statements, {short_key(statements[session.pid]): 1})
         if waiting := [session for session in active if wait_type(session.wait) == LOCK]:
             with suppress(SqlError):  # the sample counts without them
-                period.blockers = self._blockers(self._victims(waiting, statements), second)
+                period.blockers = self._blockers(waiting, statements, second)
         return period
 
     def close(self) -> None:
@@ -123,47 +132,34 @@ class SessionSampler:
             raise SqlError("the server's last connections are left to others")
         self._is_prepared = True
 
-    def _victims(
-        self, waiting: Sequence[SampledSession], statements: Mapping[str, str]
-    ) -> dict[str, list[str]]:
-        """The waiting statements, by the process at the head of their queue.
-
-        Beyond `_MOST_ASKED`, a session counts like the oldest one with its database and statement.
-        """
+    def _blockers(
+        self, waiting: Sequence[SampledSession], statements: Mapping[str, str], second: int
+    ) -> dict[str, Blocking]:
+        """Beyond `_MOST_ASKED`, a session counts like the oldest with its database and statement."""
         oldest: dict[tuple[str, str], str] = {}
         models = {
             session.pid: oldest.setdefault((session.database, statements[session.pid]), session.pid)
             for session in waiting
         }
         asked = list(dict.fromkeys((*oldest.values(), *models)))[:_MOST_ASKED]
-        rows = self._rows(
-            "select pid, array_to_string(pg_blocking_pids(pid), ' ')"
-            f" from unnest(array[{', '.join(asked)}]) as pid"
-        )
-        blocked_by = {pid: blockers.split() for pid, blockers in rows if blockers}
+        rows = self._rows(_BLOCKERS.format(waiting=", ".join(asked)))
+        blocked_by = {row[1]: row[0].split() for row in rows if row[0]}
+        sessions = {row[1]: SampledSession(*row[1:]) for row in rows}
+        sessions[_PREPARED.pid] = _PREPARED
         heads = {pid: head_of_queue(pid, blocked_by) for pid in blocked_by}
-        victims: dict[str, list[str]] = {}
-        for pid, model in models.items():
-            if head := heads.get(pid if pid in asked else model):
-                victims.setdefault(head, []).append(statements[pid])
-        return victims
-
-    def _blockers(self, victims: Mapping[str, list[str]], second: int) -> dict[str, Blocking]:
-        if not victims:
-            return {}
-        rows = self._rows(
-            f"select {_COLUMNS} from pg_stat_activity where pid in ({', '.join(victims)})"
-        )
-        heads = [SampledSession(*row) for row in rows]
-        if _PREPARED.pid in victims:
-            heads.append(_PREPARED)
         blockers: dict[str, Blocking] = {}
-        for head in heads:
-            key = joined_key(head.state, without_literals(head.query), head.client)
-            blocking = blockers.setdefault(key, Blocking(int(head.pid), second, second, seconds=1))
-            blocking.waited += len(victims[head.pid])
-            blocking.most_waiting = blocking.waited
-            add_counts(blocking.victims, Counter(victims[head.pid]))
+        keys: dict[str, str] = {}
+        for pid, model in models.items():
+            head = sessions.get(heads.get(pid if pid in asked else model, ""))
+            if head is None:  # the wait has ended meanwhile
+                continue
+            if head.pid not in keys:
+                keys[head.pid] = joined_key(head.state, without_literals(head.query), head.client)
+            first = Blocking(int(head.pid), second, second, seconds=1)
+            blocking = blockers.setdefault(keys[head.pid], first)
+            blocking.waited += 1
+            blocking.most_waiting += 1
+            add_counts(blocking.victims, {statements[pid]: 1})
         return blockers
 
 

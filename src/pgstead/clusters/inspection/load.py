@@ -169,7 +169,7 @@ class Blocker:
 
 @dataclass(frozen=True, slots=True)
 class Peak:
-    """A time of unusual load. `sessions` were active on average; `wait` is what grew most."""
+    """A time of unusual load. So many `sessions` took part on average; their `wait` grew most."""
 
     machine: str
     since: datetime
@@ -272,7 +272,7 @@ def merged(
         for key, blocking in period.blockers.items()
     )
     peaks = [(machine, peak) for machine, report in reports.items() for peak in report["peaks"]]
-    highest = sorted(peaks, key=lambda item: -item[1]["size"])[:MOST_PEAKS]
+    highest = sorted(peaks, key=lambda item: -item[1]["rank"])[:MOST_PEAKS]
     written = min(span.until, now - _UNWRITTEN)
     return Load(
         since=_time(span.since),

@@ -103,7 +103,7 @@ def peak_summary(peak: Peak) -> str:
         if peak.wait == ON_CPU
         else f"waiting for {peak.meaning or 'an event'} ({peak.wait})"
     )
-    summary = f"{peak.sessions:.1f} active sessions, {cause}"
+    summary = f"{peak.sessions:.1f} sessions {cause}"
     if peak.processor is not None and peak.processor >= _SATURATED:
         summary += f"; the host's processor was {texts.percent(peak.processor)} busy"
     return summary
