@@ -135,7 +135,7 @@ class SessionSampler:
     def _blockers(
         self, waiting: Sequence[SampledSession], statements: Mapping[str, str], second: int
     ) -> dict[str, Blocking]:
-        """Beyond `_MOST_ASKED`, a session counts like the oldest with its database and statement."""
+        """Beyond `_MOST_ASKED`, one counts like the oldest with its database and statement."""
         oldest: dict[tuple[str, str], str] = {}
         models = {
             session.pid: oldest.setdefault((session.database, statements[session.pid]), session.pid)
