@@ -83,9 +83,12 @@ def fill_week(file: Path) -> None:
     """Every hour has the same crowded minutes."""
     first = int(time.time()) // HOUR * HOUR - WEEK
     chance = random.Random(1)
-    hour = [crowded_minute(first + offset, chance) for offset in range(0, HOUR, MINUTE)]
     with closing(Store(str(file), writes=True)) as store:
-        for start in range(first, int(time.time()) - MINUTE, MINUTE):
+        minutes = range(first, first + HOUR, MINUTE)
+        for start in minutes:
+            store.add(start, crowded_minute(start, chance))
+        hour = [store.minutes(start, start + MINUTE) for start in minutes]
+        for start in range(first + HOUR, int(time.time()) - MINUTE, MINUTE):
             period = hour[start % HOUR // MINUTE]
             period.slots = {start + slot % MINUTE: seen for slot, seen in period.slots.items()}
             store.add(start, period)

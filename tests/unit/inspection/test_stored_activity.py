@@ -68,7 +68,7 @@ def test_a_file_of_format_1_is_read_and_continued(file: Path) -> None:
     assert isinstance(first, int)
     for span in (Span(first, first + HOUR), Span(first - HOUR, first + 5 * HOUR)):
         load = load_of(span, db=file)
-        blocker = load.blockers[0]
+        (blocker,) = (peak.blocker for peak in load.peaks if peak.wait == "Lock:relation")
         assert (blocker.state, blocker.client.application) == ("idle in transaction", "billing")
         assert blocker.victims == ("select * from orders where id = ?",)
         assert 20 in [statement.calls for statement in load.statements]
