@@ -7,18 +7,21 @@ import os
 import random
 import re
 import sqlite3
+import sys
 import time
 from contextlib import closing
 from pathlib import Path
 
 import psutil
 from idle import supervisor_of
-from measures import Measure, note, run, seconds
+from measures import ROOT, Measure, note, run, seconds
 from quickstart import PGSTEAD, stack
 
 from pgstead.agent.activity.periods import HOUR, MINUTE
 from pgstead.agent.activity.store import MOST_BYTES, WEEK, Store
 from pgstead.agent.activity.task import SAMPLER_PROCESS
+
+sys.path.append(str(ROOT / "tests"))
 from support.activity import crowded_minute
 
 IDLE_SECONDS, PGBENCH_SECONDS, CLIENTS = 60, 15, 16
