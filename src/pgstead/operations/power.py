@@ -38,10 +38,10 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
-        record_command(session, "stop", machine or "", chooses_leader=machine is None)
         groups = session.groups_with_reach
         is_one = machine is not None and session.platform.has_servers
         holds = holds_of_stop(groups, names[0]) if is_one else WHOLE_CLUSTER
+        record_command(session, "stop", machine or "", chooses_leader=holds == WHOLE_CLUSTER)
         session.closing.enter_context(session.holds.during("stop", holds))
         live = {each.name for each in session.live_machines if each.name in names}
         for scope in groups.patroni.values():

@@ -120,6 +120,13 @@ def test_an_agent_that_saw_nothing_claims_nothing() -> None:
     assert said(evidence, None) == "cause unknown; write outage of unknown length"
 
 
+def test_a_stop_explains_the_next_leader_only_until_the_former_one_is_back() -> None:
+    stop = command("stop", 5000, ended=5010, chooses_leader=True)
+    back = record(6000, "a", topic="server", outcome="writable")
+    assert said(Evidence(PREVIOUS, None, QUIET, [stop])).startswith("planned, `stop` by ann")
+    assert said(Evidence(PREVIOUS, None, QUIET, [stop, back])).startswith("cause unknown")
+
+
 def test_an_outage_has_no_length_while_commits_wait_for_a_standby() -> None:
     waiting = {**START, "outcome": "waiting"}
     assert said(Evidence(PREVIOUS, SEEN, QUIET, [CRASHED]), waiting).endswith("unknown length")

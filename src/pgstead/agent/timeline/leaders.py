@@ -79,7 +79,14 @@ class Evidence:
     @property
     def led_at(self) -> float:
         """When the former leader was last known to lead."""
-        return self.sighting.at if self.sighting else moment(self.previous)
+        if self.sighting:
+            return self.sighting.at
+        starts = (
+            record
+            for record in self.records
+            if record.get("outcome") == WRITABLE and record["machine"] == self.previous["machine"]
+        )
+        return max(map(moment, (self.previous, *starts)))
 
 
 def explained(evidence: Evidence, start: Record | None, now: float) -> dict[str, Any]:
