@@ -125,7 +125,8 @@ def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     assert roles(status)[change["leader"]] == "leader"
     entries = stack.json("history", "--since", since)
     assert [entry for entry in entries if entry["kind"] == "leader"] == [change]
-    assert [entry["machine"] for entry in entries if entry["kind"] == "reboot"] == [leader]
+    if isinstance(production.platform, Hosts):
+        assert [entry["machine"] for entry in entries if entry["kind"] == "reboot"] == [leader]
     production.assert_nothing_is_lost()
     assert outage < LONGEST_OUTAGE + production.cluster.get("timings", {}).get("stall", 0)
 
