@@ -10,11 +10,13 @@ from typing import Any
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from pgstead.agent.alerts.checks_task import AgentChecks
 from pgstead.agent.alerts.machine_checks import CHECKED
 from pgstead.agent.daemon.main import load_agent
 from pgstead.agent.health import checks, problems
+from pgstead.agent.health.finding import as_finding
 from pgstead.agent.health.problems import Filling
 from pgstead.agent.health.reports import report_of
 from pgstead.alerts import service
@@ -282,6 +284,38 @@ def test_clients_that_wait_at_the_pooler(cluster: Cluster, monkeypatch: pytest.M
     ]
     first.close()
     waits.result(30)
+
+
+def test_the_agent_finds_logins_that_keep_being_refused(cluster: Cluster) -> None:
+    admin = cluster.connect("postgres", dbname="postgres")
+    admin.execute("ALTER ROLE app NOLOGIN; CREATE ROLE reports LOGIN PASSWORD 'new'")
+    admin.execute("REVOKE USAGE ON SCHEMA pgbouncer FROM pgbouncer")
+    place = {"host": admin.info.host, "port": admin.info.port}
+    (balancer,) = (one for one in cluster.session.machines if one.name.startswith("load"))
+
+    def problems_of_logins() -> list[str]:
+        for _ in range(3):
+            with pytest.raises(psycopg.OperationalError):
+                cluster.connect("app")
+            with pytest.raises(psycopg.OperationalError):
+                cluster.connect("app", host=balancer.address, port=6432, connect_timeout=2)
+            with pytest.raises(psycopg.OperationalError):
+                psycopg.connect(make_conninfo("user=reports password=old dbname=app", **place))
+        return [problem for problem in status(cluster.session).problems if "logins" in problem]
+
+    seen = latest(problems_of_logins, lambda seen: len(seen) > 1, deadline=180, interval=(3, 3))
+    assert sorted(as_finding(problem).key for problem in seen) == [
+        "logins of role reports",
+        "pooler logins",
+    ], "the stack file's role has a problem of its own"
+    admin.execute("DROP ROLE reports")
+    cluster.stack.up()
+    assert not latest(
+        lambda: status(cluster.session).problems,
+        lambda seen: not seen,
+        deadline=180,
+        interval=(5, 5),
+    )
 
 
 def test_a_checksum_failure(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -18,13 +19,19 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, waiting
+from pgstead.agent.health.facts import Facts, MachineFacts
+from pgstead.agent.health.finding import NOTICE, PROBLEM, Finding
 from pgstead.agent.health.queries import ServerReader, SqlAsker
+from pgstead.agent.health.rules import findings
+from pgstead.agent.postgres.refused_logins import RefusedLogins
 from pgstead.clients import postgres
 from pgstead.clients.postgres import Login, PostgresClient, bounded, logins
 from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres import content, grants, privileges
 from pgstead.errors import ClientError, Interrupted, NotReady
 from pgstead.membership import Database, Grant, PostgresAccess, Role
+from pgstead.modules.pooler.pgbouncer import DIGEST_OF_LOGINS
+from pgstead.platforms.local.account import service_account
 from pgstead.waiting import under_way, wait
 from support.growth import Cost, Counted, assert_linear
 from support.outside import HOST, Outside, debian_style
@@ -66,20 +73,23 @@ class Server:
             seen = grants.seen(client, access, self.client, {})
         assert seen.values == {key: want.value for key, want in grants.attributes(access).items()}
 
+    @contextmanager
+    def opener(self, database: str) -> Iterator[SqlAsker]:
+        try:
+            with self.client(database) as client:
+                yield client.last_value
+        except ClientError as error:
+            raise OSError(error.message) from None
+
+    def findings(self, check: str) -> list[Finding]:
+        machine = MachineFacts("db", inside=ServerReader(seconds=0).facts(self.opener))
+        return [finding for finding in findings(Facts((machine,))) if finding.check == check]
+
     def contents(self, part: str = "contents") -> Any:
         """What the checks find in the database."""
-
-        @contextmanager
-        def opener(database: str) -> Iterator[SqlAsker]:
-            try:
-                with self.client(database) as client:
-                    yield client.last_value
-            except ClientError as error:
-                raise OSError(error.message) from None
-
         reader = ServerReader()
         return wait(
-            lambda: reader.facts(opener)[part].get("shop"),
+            lambda: reader.facts(self.opener)[part].get("shop"),
             deadline=60,
             what="a visit",
             may_be_empty=True,
@@ -474,3 +484,56 @@ def test_the_locks_of_a_dump_are_counted(server: Server) -> None:
     before = server.contents()["dump_locks"]
     server.outside.sql("create table counted (id serial primary key, note text)", database="shop")
     assert server.contents()["dump_locks"] == before + 2
+
+
+def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> None:
+    outside, folder = server.outside, server.outside.folder
+    outside.sql(
+        "alter role lead nologin; alter role lead password 'right'",
+        "alter role tenant password 'right'; alter role guest password 'right'",
+        "revoke connect on database shop from public",
+        "create role pgbouncer login",
+    )
+    with server.client() as client:
+        auth.make_ready(client)
+    outside.sql("revoke usage on schema pgbouncer from pgbouncer")
+    rules = (folder / "pg_hba.conf").read_text()
+    (folder / "pg_hba.conf").write_text(f"host all intern all reject\n{rules}")
+    outside.control("reload")
+    logins = RefusedLogins(str(folder / "data"), str(folder), file=str(folder / "log"))
+
+    def refused(role: str, password: str, database: str = "postgres") -> None:
+        place = {"host": HOST, "port": outside.port, "dbname": database}
+        with pytest.raises(psycopg.OperationalError):
+            psycopg.connect(make_conninfo("", user=role, password=password, **place))
+
+    def round_of_agent(seconds_ago: float) -> None:
+        with service_account(None).acting():
+            logins.update(time.time() - seconds_ago)
+
+    for seconds_ago in (70, 0):
+        assert not server.findings("logins"), "they have not lasted"
+        refused("shop", "mistyped")
+        for _ in range(5):
+            for role in ("tenant", "admin", "intern", "a-password-as-the-name"):
+                refused(role, "wrong")
+            refused("lead", "right")
+            refused("guest", "right", "shop")
+            with pytest.raises(psycopg.Error, match="permission denied"):
+                outside.sql("set role pgbouncer", DIGEST_OF_LOGINS)
+        round_of_agent(seconds_ago)
+    (folder / "pg_hba.conf").write_text(rules)
+    outside.control("reload")
+    outside.sql("drop owned by pgbouncer", "drop schema pgbouncer cascade")
+    seen = {finding.key: finding for finding in server.findings("logins")}
+    assert {key: finding.severity for key, finding in seen.items()} == {
+        "logins of role tenant": PROBLEM,
+        "logins of role lead": PROBLEM,
+        "logins of role intern": PROBLEM,
+        "logins to database shop": PROBLEM,
+        "pooler logins": PROBLEM,
+        "logins of role admin": NOTICE,
+    }
+    assert "since pg_hba.conf does not allow them" in seen["logins of role intern"]
+    round_of_agent(-200)
+    assert not server.findings("logins")

@@ -26,9 +26,11 @@ from pgstead.agent.health.limits import (
     A_DAY,
     BLOCKED_SECONDS,
     FORGOTTEN_SECONDS,
+    LASTING_REFUSALS,
     LEAST_TEMPORARY,
     MANY_LOCKS,
     MANY_MEMBERS,
+    MANY_REFUSALS,
     MUCH_TEMPORARY,
     NEARLY_ALL,
     OLD_IDS,
@@ -62,10 +64,21 @@ _UNREPLICATED = ("off", "local", "false", "no", "0")
 _INVALID_DATABASE = -2
 """In pg_database.datconnlimit."""
 
+LOGINS = "logins"
+
 COLLATIONS, UNSEEN_COLLATIONS = "collations", "unseen collations"
 """Keys: a server sorts differently from the indexes; not all of its databases were asked."""
 
 _SORTS_DIFFERENTLY = "it sorts text differently from the indexes, so queries may miss rows"
+
+_REFUSALS = {
+    "password": ("of role", "the password is wrong or has expired"),
+    "nologin": ("of role", "it has NOLOGIN"),
+    "hba": ("of role", "pg_hba.conf does not allow them"),
+    "connect": ("to database", "the role lacks CONNECT"),
+    "closed": ("to database", "it has ALLOW_CONNECTIONS false"),
+}
+"""Whose logins they are, and why they are refused, by the causes of `refused_logins.py`."""
 
 
 @dataclass(frozen=True)
@@ -372,6 +385,36 @@ def _check_passwords(server: CheckedServer) -> Iterator[Finding]:
                 key=f"password of {name}",
                 severity=NOTICE if left > 0 else PROBLEM,
             )
+
+
+def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
+    """If the role or database has got a session since, only some clients are refused."""
+    log = f"`pgstead logs {server.file} {server.machine}`"
+    by_key: dict[str, Finding] = {}
+    for series in server.facts.get("refusals", ()):
+        if series["count"] < MANY_REFUSALS or series["seconds"] < LASTING_REFUSALS:
+            continue
+        span = rough_span(series["seconds"])
+        if series["cause"] == "pooler":
+            yield Finding(
+                f"the pooler has failed to read the roles' passwords for {span}, so it refuses"
+                " logins or misses new passwords",
+                LOGINS,
+                f"`pgstead up {server.file}` restores its rights, and {log} shows the error",
+                key="pooler logins",
+            )
+            continue
+        whose, why = _REFUSALS[series["cause"]]
+        key = f"logins {whose} {shown_name(series['name'])}"
+        finding = Finding(
+            f"{series['count']} {key} were refused in {span}, since {why}",
+            LOGINS,
+            f"{log} shows them: let that client in, or correct or stop it",
+            key=key,
+            severity=NOTICE if series["admitted"] else PROBLEM,
+        )
+        by_key.setdefault(key, finding)
+    yield from by_key.values()
 
 
 def invalid_database(name: str) -> Finding:
@@ -684,6 +727,7 @@ Check = Callable[[CheckedServer], Iterable[Finding]]
 _OF_ALL: Sequence[Check] = (
     _check_connections,
     _check_connection_limits,
+    _check_refusals,
     _check_locks,
     _check_transactions,
     _check_checksums,

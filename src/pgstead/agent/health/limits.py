@@ -115,3 +115,6 @@ SILENT_SCHEDULE = 180
 
 STALLED_BACKUP = 900
 """How long a backup may go without progress."""
+
+MANY_REFUSALS, LASTING_REFUSALS, REFUSALS_GAP = 10, 55.0, 100.0
+"""Logins keep being refused if so many were, over so many seconds, and with no gap of so many."""

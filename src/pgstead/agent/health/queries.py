@@ -17,7 +17,7 @@ from typing import Any
 from pgstead.agent.common.sql import SOCKET_FOLDER
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.health.limits import A_DAY, MISSING_SLOT
+from pgstead.agent.health.limits import A_DAY, MISSING_SLOT, REFUSALS_GAP
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, LOCKED_BY_DUMP
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
@@ -249,10 +249,30 @@ VISITED_FILE = ".pgstead-databases"
 """Beside PostgreSQL's socket: what the agent has seen in each database, and when. Every reader
 finds it there through the server itself, and it is in no backup."""
 
+REFUSALS_FILE = ".pgstead-refusals"
+"""In the same place: the series of refused logins that the agent has found in the log."""
+
+_SOCKETS = """btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "')"""
+
 _VISITED_QUERY = f"""
-SELECT extract(epoch FROM now()) AS now, coalesce(pg_read_file(
-  {SOCKET_FOLDER} || '/{VISITED_FILE}',
-  0, 16777216, true), '{{}}')::json AS visited"""
+SELECT extract(epoch FROM now()) AS now,
+  coalesce(pg_read_file({_SOCKETS} || '/{VISITED_FILE}', 0, 16777216, true), '{{}}')::json
+  AS visited"""
+
+# A name that no role or database has is a stranger's guess, or a password in the wrong field.
+_REFUSALS_QUERY = f"""
+SELECT ARRAY(SELECT series FROM (
+  SELECT cause, name, count, last - first AS seconds, EXISTS (
+    SELECT FROM pg_stat_activity WHERE name = CASE WHEN of_database THEN datname ELSE usename END
+      AND backend_type IN ('client backend', 'walsender') AND backend_start > to_timestamp(first)
+    ) AS admitted
+  FROM json_to_recordset(pg_read_file({_SOCKETS} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
+    AS noted (cause text, name text, count int8, first float8, last float8),
+    LATERAL (SELECT cause IN ('connect', 'closed') AS of_database) kind
+  WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND (cause = 'pooler'
+    OR of_database AND name IN (SELECT datname FROM pg_database WHERE NOT datistemplate)
+    OR NOT of_database AND name IN (SELECT rolname FROM pg_roles))
+  ORDER BY count DESC) series) AS refusals"""
 
 _OWN_REFUSAL = ("pg_hba.conf", "authentication failed", "MULE_INTERNAL", *PASSING_REFUSALS)
 """Why a check may be refused where applications are not: its role, its encoding, or the moment."""
@@ -372,6 +392,8 @@ class ServerReader:
                 found.update(_document(ask, _TEMPORARY_QUERY))
             except OSError as error:
                 found.update(temporary=[], temporary_error=str(error))
+            with suppress(OSError):  # a damaged file
+                found.update(_document(ask, _REFUSALS_QUERY))
             if not found["standby"] and any(slot["logical"] for slot in found["slots"]):
                 found.update(_document(ask, _READERS_QUERY))
             of_agent: dict[str, Any] = {}

@@ -68,6 +68,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.lost_slots_task,
     upkeep.missing_slots_task,
     upkeep.orphans_task,
+    upkeep.refused_logins_task,
     upkeep.shutdown_task,
     upkeep.subscribers_task,
     upkeep.subscriptions_task,

@@ -68,11 +68,22 @@ def subscribers_task(site: Site) -> Task | None:
 def missing_slots_task(site: Site) -> Task | None:
     if site.context.unreachable or not (subscribers_task(site) or shutdown_task(site)):
         return None
+    return _log_task(site, "missing-slots", "postgres/missing_slots.py")
+
+
+def refused_logins_task(site: Site) -> Task | None:
+    if site.context.unreachable:
+        return None
+    return _log_task(site, "refused-logins", "postgres/refused_logins.py")
+
+
+def _log_task(site: Site, name: str, program: str) -> Task:
+    """A task that searches PostgreSQL's log."""
     service = "patroni" if isinstance(site.variables, PatroniServer) else "postgres"
     log = {"unit": site.units_of(site.machine)[service]}
     if site.context.facts.shares_kernel:
         log = {"file": path(f"/log/{service}.log")}  # `MachinePlaces.log` of the platform
-    return Task("missing-slots", "postgres/missing_slots.py", log, reads_journal="unit" in log)
+    return Task(name, program, log, reads_journal="unit" in log)
 
 
 def shutdown_task(site: Site) -> Task | None:

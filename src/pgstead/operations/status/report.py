@@ -323,8 +323,9 @@ def _virtual_ips(
 
 
 def _failing(slow: Iterable[Finding], of_settings: Iterable[Finding]) -> list[Finding]:
-    """The problems among these, without the passwords that `up` repairs anyway."""
+    """The problems among these, without the passwords and logins that `up` repairs anyway."""
     repaired = {problem.key for problem in of_settings if problem.check == PASSWORD}
+    repaired |= {key.replace("password of", "logins of role", 1) for key in repaired}
     return [each for each in slow if each.severity is PROBLEM and each.key not in repaired]
 
 

@@ -1,0 +1,84 @@
+"""The agent's task that notes whose logins the server keeps refusing.
+
+Only the log shows that: no statistic counts a refused login. The note has a series of refusals for
+each role or database. `health/checks.py` decides which of them matter.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.health.limits import REFUSALS_GAP
+from pgstead.agent.health.queries import REFUSALS_FILE
+from pgstead.agent.postgres.log_search import LogSearch
+
+_PAUSE, _MOST_SERIES = 30.0, 200
+
+_FATAL, _NAME = r"FATAL:  (?:\w{5}: )?", '"(.{1,63}?)"'
+
+# A client that is refused without TLS may be one that tries with it next, or has just tried.
+_REFUSALS = {
+    "password": f"{_FATAL}password authentication failed for user {_NAME}$",
+    "nologin": f"{_FATAL}role {_NAME} is not permitted to log in$",
+    "hba": (
+        f'{_FATAL}(?:no pg_hba.conf entry|pg_hba.conf rejects connection) for host "[^"]*",'
+        f' user {_NAME}, database ".*", SSL '
+        "(?:on|encryption)$"
+    ),
+    "connect": f"{_FATAL}permission denied for database {_NAME}$",
+    "closed": f"{_FATAL}database {_NAME} is not currently accepting connections$",
+    # The first lines of the pooler's queries. They are logged as a STATEMENT only after an error.
+    "pooler": (
+        r"STATEMENT:  (?:SELECT .* pgbouncer\.secret_of\(\$1\)"
+        r"|select encode\(sha256\(convert_to\(\(select coalesce\(string_agg\($)()"
+    ),
+}
+
+
+@task("refused-logins")
+def run_refused_logins(agent: Agent, settings: Mapping[str, Any]) -> None:
+    logins = RefusedLogins(agent.member.data, agent.member.sockets, **settings)
+    while True:
+        agent.pause(_PAUSE)
+        try:
+            logins.update(time.time())
+        except OSError as error:
+            agent.report(agent.task, error=f"cannot look for refused logins: {error}")
+        else:
+            agent.report(agent.task, error=None)
+
+
+class RefusedLogins:
+    """`log` is for `LogSearch`."""
+
+    def __init__(self, data: str, sockets: str, **log: str) -> None:
+        self._log = LogSearch("|".join(_REFUSALS.values()), data, **log)
+        self._file = f"{sockets}/{REFUSALS_FILE}"
+        self._series: dict[tuple[str, str], dict[str, Any]] = {}
+
+    def update(self, now: float) -> None:
+        had_any = bool(self._series)
+        current = {
+            key: series
+            for key, series in self._series.items()
+            if now - series["last"] < REFUSALS_GAP
+        }
+        for line in self._log.new_lines():
+            for cause, pattern in _REFUSALS.items():
+                if match := re.search(pattern, line):
+                    new = {"cause": cause, "name": match[1], "first": now, "count": 0}
+                    series = current.setdefault((cause, match[1]), new)
+                    series.update(last=now, count=series["count"] + 1)
+        longest = sorted(current, key=lambda key: -current[key]["count"])[:_MOST_SERIES]
+        self._series = {key: current[key] for key in longest}
+        if had_any or self._series:
+            text = json.dumps(list(self._series.values()), ensure_ascii=False)
+            with suppress(OSError):  # the folder goes with the server's unit
+                write_durably(self._file, text, only_writer=True, sync=False)
