@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from pgstead.clients import postgres
 from pgstead.clients.postgres import Login, PostgresClient, bounded, logins
 from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres import content, grants, privileges
+from pgstead.clusters.postgres.checks import last_value
 from pgstead.errors import ClientError, Interrupted, NotReady
 from pgstead.membership import Database, Grant, PostgresAccess, Role
 from pgstead.modules.pooler.pgbouncer import DIGEST_OF_LOGINS
@@ -77,7 +79,7 @@ class Server:
     def opener(self, database: str) -> Iterator[SqlAsker]:
         try:
             with self.client(database) as client:
-                yield client.last_value
+                yield partial(last_value, client)
         except ClientError as error:
             raise OSError(error.message) from None
 
@@ -537,3 +539,31 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
     assert "since pg_hba.conf does not allow them" in seen["logins of role intern"]
     round_of_agent(-200)
     assert not server.findings("logins")
+
+
+def test_a_tablespace_and_wal_without_their_disks_are_found(server: Server) -> None:
+    outside = server.outside
+    disk, away, wal = (outside.folder / name for name in ("fast", "away", "data/pg_wal"))
+    with service_account(None).acting():
+        disk.mkdir()
+    outside.sql(f"create tablespace fast location '{disk}'")
+    assert not server.findings("folders")
+    disk.rename(away)
+    (gone,) = server.findings("folders")
+    disk.mkdir()
+    (empty,) = server.findings("folders")
+    disk.chmod(0)
+    (closed,) = server.findings("folders")
+    disk.rmdir()
+    away.rename(disk)
+    assert gone == empty
+    assert f"tablespace fast has lost its files in {disk}" in empty
+    assert "Permission denied" in closed
+    outside.sql("drop tablespace fast", "checkpoint")
+    wal.rename(away)
+    try:
+        wal.mkdir()
+        assert [finding.key for finding in server.findings("folders")] == ["folder of the WAL"]
+    finally:
+        away.replace(wal)
+    assert not server.findings("folders")

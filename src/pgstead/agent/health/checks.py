@@ -591,6 +591,19 @@ def _check_checksums(server: CheckedServer) -> Iterator[Finding]:
         )
 
 
+def _check_folders(server: CheckedServer) -> Iterator[Finding]:
+    """A server runs on without the disk of its WAL or of a tablespace, until it needs a file."""
+    facts = server.facts
+    lost = {"folder of the WAL": "pg_wal has lost its files"} if facts.get("lost_wal") else {}
+    for space in facts.get("lost_tablespaces", ()):
+        name = f"tablespace {shown_name(space['name'])}"
+        lost[f"folder of {name}"] = f"{name} has lost its files in {harmless(space['path'])}"
+    if error := facts.get("folder_error"):
+        lost["unreadable folder"] = f"PostgreSQL cannot read {harmless(error)}"
+    hint = "see whether that disk is mounted, and restart this PostgreSQL once it is"
+    return (Finding(text, "folders", hint, key=key) for key, text in lost.items())
+
+
 def _check_temporary_files(server: CheckedServer) -> Iterator[Finding]:
     """They are a problem once they have taken half of the room that there was."""
     if error := server.facts.get("temporary_error"):
@@ -731,6 +744,7 @@ _OF_ALL: Sequence[Check] = (
     _check_locks,
     _check_transactions,
     _check_checksums,
+    _check_folders,
     _check_temporary_files,
     _check_collations,
 )

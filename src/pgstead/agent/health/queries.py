@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
@@ -138,6 +139,16 @@ WITH RECURSIVE folders AS (
 SELECT ARRAY(SELECT one FROM (
   SELECT substring(path FROM '/pgsql_tmp([0-9]+)')::int AS pid, sum(size) AS size
   FROM files WHERE NOT isdir GROUP BY 1 ORDER BY 2 DESC) one) AS temporary"""
+
+# An empty mount point lacks what PostgreSQL keeps there. A tablespace's link is made after that
+# folder, and removed right after it.
+_LOST_FOLDERS_QUERY = """
+SELECT pg_stat_file('pg_wal/archive_status', true) IS NULL AS lost_wal, ARRAY(SELECT space FROM (
+  SELECT spcname AS name, pg_tablespace_location(oid) AS path
+  FROM pg_tablespace JOIN pg_ls_dir('pg_tblspc') link ON link = oid::text
+  WHERE NOT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false) version WHERE
+    starts_with(version, 'PG_' || current_setting('server_version_num')::int / 10000 || '_'))
+  ORDER BY 1) space) AS lost_tablespaces"""
 
 _SUBSCRIPTIONS_QUERY = f"""
 SELECT ARRAY(SELECT one FROM (
@@ -274,6 +285,8 @@ SELECT ARRAY(SELECT series FROM (
     OR NOT of_database AND name IN (SELECT rolname FROM pg_roles))
   ORDER BY count DESC) series) AS refusals"""
 
+_UNREADABLE_FOLDER = re.compile(r'"pg_(?:wal|tblspc)/[^"]*": .*')
+
 _OWN_REFUSAL = ("pg_hba.conf", "authentication failed", "MULE_INTERNAL", *PASSING_REFUSALS)
 """Why a check may be refused where applications are not: its role, its encoding, or the moment."""
 
@@ -394,6 +407,12 @@ class ServerReader:
                 found.update(temporary=[], temporary_error=str(error))
             with suppress(OSError):  # a damaged file
                 found.update(_document(ask, _REFUSALS_QUERY))
+            try:
+                found.update(_document(ask, _LOST_FOLDERS_QUERY))
+            except OSError as error:
+                # A mount point may be closed to PostgreSQL, and a disk that has failed is.
+                unreadable = _UNREADABLE_FOLDER.search(str(error))
+                found["folder_error"] = unreadable[0] if unreadable else ""
             if not found["standby"] and any(slot["logical"] for slot in found["slots"]):
                 found.update(_document(ask, _READERS_QUERY))
             of_agent: dict[str, Any] = {}

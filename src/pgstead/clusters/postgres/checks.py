@@ -10,7 +10,7 @@ from typing import Any
 
 from pgstead import deadline
 from pgstead.agent.health.queries import ServerReader, SqlAsker
-from pgstead.clients.postgres import CONNECT_SECONDS, Denied
+from pgstead.clients.postgres import CONNECT_SECONDS, Denied, PostgresClient
 from pgstead.clusters.groups import Groups, Previous
 from pgstead.clusters.postgres.provider import Target, connected, targets
 from pgstead.errors import ClientError
@@ -55,7 +55,7 @@ class Readers:
                 try:
                     target = servers[machine]
                     with connected(target, machine, previous, seconds, database=database) as server:
-                        yield server.last_value
+                        yield partial(last_value, server)
                 except ClientError as error:
                     kind = PermissionError if isinstance(error, Denied) else OSError
                     raise kind(error.message.partition(": ")[2]) from None
@@ -69,6 +69,16 @@ class Readers:
 
         said = deadline.answers({name: partial(ask, name) for name in servers}, LATE)
         return {name: one for name, one in said.items() if one is not None}
+
+
+def last_value(server: PostgresClient, statements: str) -> str:
+    """As a `SqlAsker`: the reader goes on after an `OSError` of a query that it can do without."""
+    try:
+        return str(server.last_value(statements))
+    except Denied:
+        raise
+    except ClientError as error:
+        raise OSError(error.message.partition(": ")[2]) from None
 
 
 def _servers(groups: Groups) -> dict[str, Target]:
