@@ -25,6 +25,7 @@ from pgstead.engine.state.lock import Lock, check_held, force_unlock, holder_of,
 from pgstead.engine.state.sharing import Sharing
 from pgstead.engine.state.store import State, open_state
 from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachable
+from pgstead.operations.status.state_copies import lagging_copies
 from pgstead.run import run
 from support.namespaces import holding
 
@@ -448,3 +449,26 @@ def test_a_release_does_not_wait_for_a_keeper_that_was_frozen_all_along(
         thawed.set()
     site.add("second", "c")
     assert site.seen_by("third") == {"a", "b", "c"}
+
+
+def test_status_names_the_keepers_that_lack_the_newest_copy(site: Site) -> None:
+    def lagging() -> list[str]:
+        with site.opened("reader", PASSPHRASE) as shared:
+            shared.look()
+            shared.refresh()
+            return [finding.text for finding in lagging_copies(shared, "shop.yaml")]
+
+    assert lagging() == []
+    site.down = {"db3"}
+    site.add("first", "b")
+    assert lagging() == []
+    site.down = set()
+    shutil.rmtree(site.place("db2"))
+    assert lagging() == [
+        "db2 has no intact copy of the state",
+        "db3 has an outdated copy of the state",
+    ]
+    assert not site.place("db2").exists()
+    with site.changing("first"):
+        assert lagging() == []
+    assert lagging() == []

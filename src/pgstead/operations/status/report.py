@@ -45,6 +45,7 @@ from pgstead.operations.status import sentinel_events
 from pgstead.operations.status.earlier_file import for_earlier_file
 from pgstead.operations.status.facts import with_insides, writes_are_waiting
 from pgstead.operations.status.members import AWAY, HOST_IS_LATE, MAINTENANCE
+from pgstead.operations.status.state_copies import lagging_copies
 from pgstead.operations.status.survey import (
     Seen,
     Views,
@@ -112,6 +113,9 @@ def _status(
         upgrade = ask("the way back from the upgrade", partial(_upgrade_progress, session, groups))
         installed = Question(partial(_ask_versions, session))
     succession = Question(partial(read_awaited, groups)) if real else None
+    copies = Question(
+        partial(lagging_copies, session.sharing if conditions else None, session.file)
+    )
     holders = virtual_ip.Holders(session.platform, session.machines if real else ())
     seen = survey(
         _as_created(session), groups, patroni, known, conditions=conditions, causes=conditions
@@ -124,8 +128,9 @@ def _status(
     running = [member.machine for member in seen.members if member.healthy]
     of_settings = () if conditions else _why_nobody_leads(session, groups, seen)
     answers = server_facts.answer_or({}) if server_facts else {}
-    answers = readers.again(answers, groups, previous, running)
-    facts = with_insides(seen.facts, seen.members, answers)
+    facts = with_insides(
+        seen.facts, seen.members, readers.again(answers, groups, previous, running)
+    )
     slow = _further_findings(facts, seen, session) if conditions else []
     if settings:
         of_settings, late = settings.answer_or(((), ()))
@@ -163,7 +168,11 @@ def _status(
         writes_wait.answer_or(late=False),
         upgrade.answer_or(()) if upgrade else (),
         _postgresql_versions(programs),
-        notices=(*(finding for finding in slow if finding.severity is not PROBLEM), *unchecked),
+        notices=(
+            *(finding for finding in slow if finding.severity is not PROBLEM),
+            *unchecked,
+            *copies.answer_or(()),
+        ),
         sites=tuple(links),
         imports=tuple(line for line in imports if not isinstance(line, Finding)),
         awaited=awaited,
