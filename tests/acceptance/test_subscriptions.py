@@ -54,6 +54,7 @@ def test_status_names_the_risk_and_the_loss(folder: Path) -> None:
 
         run("ALTER SUBSCRIPTION feed SET (synchronous_commit = off)")
         eventually(lambda: shop.roles()[first] in ("quorum standby", "sync standby"), 60)
+        run(f"{subscribe.replace('feed', 'young', 1)} WITH (connect = false, slot_name = NONE)")
         os.kill(servers.one(second, "SELECT pid FROM pg_stat_replication"), signal.SIGSTOP)
         source.sql("INSERT INTO orders SELECT generate_series(1, 100)")
         (end,) = source.sql("SELECT pg_current_wal_lsn()")[0]
@@ -64,6 +65,8 @@ def test_status_names_the_risk_and_the_loss(folder: Path) -> None:
         shop.run("start", str(shop.file), second)
         source.sql("INSERT INTO orders VALUES (101)")
         eventually(lambda: servers.one(first, COUNT) == 2, 60)  # of 102
+        eventually(lambda: "young of database postgres may have lost rows" in said(), 30)
+        run("DROP SUBSCRIPTION young")
         assert "may have lost rows in a failover" in said()
         run(said().partition("then run ")[2].splitlines()[0])
         assert "may have lost" not in said()

@@ -60,3 +60,12 @@ WHERE mark IS NULL OR roname IS NULL"""
 
 
 SET_MARKS = setting_marks(MARKS_QUERY, _MARK)
+
+MARK_INHERITED = f"""
+SET LOCAL synchronous_commit = local; SET LOCAL statement_timeout = '5s';
+WITH {FAILOVERS}
+SELECT pg_replication_origin_create(concat_ws('_', 'pgstead_whole', s.oid, ended))
+FROM pg_subscription s, (SELECT max(ended) AS ended FROM ends) former
+WHERE ended IS NOT NULL AND NOT starts_with(subname, 'pgstead_') AND NOT EXISTS (
+  SELECT FROM pg_replication_origin WHERE starts_with(roname, 'pgstead_whole_' || s.oid || '_'))"""
+"""Right after a promotion: the subscriptions without a mark were made on the timeline before."""
