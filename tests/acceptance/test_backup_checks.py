@@ -57,6 +57,13 @@ CREATE INDEX wrong ON pairs (a);
 UPDATE pg_index SET indkey = '2' WHERE indexrelid = 'wrong'::regclass;
 """
 
+# As after an upgrade of ICU, the index has another order than its collation now gives.
+CHANGED_COLLATION = """
+CREATE COLLATION changed (provider = icu, locale = 'en');
+CREATE INDEX reordered ON pairs (((a * 7)::text) COLLATE changed);
+UPDATE pg_collation SET colliculocale = 'en-u-kn', collversion = '1' WHERE collname = 'changed';
+"""
+
 
 @pytest.fixture
 def server(memory_folder: Path) -> Iterator[BackupServer]:
@@ -74,7 +81,7 @@ def test_no_code_of_a_role_runs_and_only_corruption_is_called_so(server: BackupS
     for name in UNFIT_NAMES:
         server.sql(f'CREATE DATABASE "{name}" OWNER app')
     server.sql(OWNERS_CODE, database)
-    server.sql(WRONG_INDEX)
+    server.sql(WRONG_INDEX + CHANGED_COLLATION)
     with psycopg.connect(server.uri(), autocommit=True) as session:
         session.execute("BEGIN; LOCK pairs; PREPARE TRANSACTION 'forgotten'")
     server.sql(f'ALTER DATABASE "{database}" SET session_preload_libraries = missing')
@@ -90,6 +97,7 @@ def test_no_code_of_a_role_runs_and_only_corruption_is_called_so(server: BackupS
     assert (check.databases, check.tables, check.rows) == (4, 3, 13)
     reason = "comparing it with its table would run"
     assert check.not_checked == (
+        "postgres.public.reordered (its collation has changed, so it needs a reindex)",
         f"two?lines.public.domain ({reason} type public.guarded)",
         f"two?lines.public.partial ({reason} function public.trap())",
         f"two?lines.public.plain ({reason} function public.plain(text))",

@@ -25,6 +25,7 @@ from pgstead.agent.backups.server import Failure
 from pgstead.agent.backups.watch import with_time_left
 from pgstead.agent.common.pgdata import data_version
 from pgstead.agent.common.process import reason_of
+from pgstead.agent.postgres.collations import differences_query
 
 _OPEN_DATABASES = """
 DELETE FROM pg_db_role_setting;
@@ -68,6 +69,11 @@ LEFT JOIN pg_index ON indexrelid = c.oid
 WHERE c.relpersistence <> 't' AND (NOT c.relisshared OR current_database() = 'postgres')
   AND (c.relkind IN ('r', 'm', 't') OR c.relkind = 'i' AND indisvalid AND indisready)"""
 
+_COLLATED_OTHERWISE = """
+SELECT to_regclass(format('%I.%I', index ->> 'schema', index ->> 'name'))::oid
+FROM ({}) answer, json_array_elements(to_json(differing)) AS changed,
+  json_array_elements(changed -> 'indexes') AS index"""
+
 _OUTCOME = "SELECT json_build_array({}, :'SQLSTATE', :ROW_COUNT, :'LAST_ERROR_MESSAGE');"
 
 _CORRUPT = ("XX001", "XX002")
@@ -107,12 +113,14 @@ def check_tables(postgres: HandStarted, findings: TableFindings) -> None:
     """Add to the findings. Raises `Failure` if a database cannot be read at all."""
     postgres.sql(_OPEN_DATABASES)
     templates = postgres.databases("datistemplate")
-    has_heap_check = data_version(postgres.data) >= _FIRST_WITH_VERIFY_HEAPAM
+    major = data_version(postgres.data)
+    has_heap_check = major >= _FIRST_WITH_VERIFY_HEAPAM
     steps: dict[str, list[_Step]] = {}
     for database in postgres.databases():
         postgres.sql(_PREPARE_DATABASE, database)
         findings.databases += database not in templates
         steps[database] = []
+        unsorted = postgres.column(_COLLATED_OTHERWISE.format(differences_query(major)), database)
         for relation in postgres.column(_RELATIONS, database):
             name = printable(f"{database}.{relation['name']}")
             if relation["counted"] and database not in templates:
@@ -122,7 +130,9 @@ def check_tables(postgres: HandStarted, findings: TableFindings) -> None:
                 options = f"'{relation['oid']}', on_error_stop => true, check_toast => true"
                 statement = f"SELECT FROM verify_heapam({options})"
                 steps[database].append(_Step(name, relation["bytes"], statement, "faults"))
-            if relation["method"] == "btree":
+            if relation["oid"] in unsorted:  # amcheck would take its order for corruption
+                findings.not_checked[name] = "its collation has changed, so it needs a reindex"
+            elif relation["method"] == "btree":
                 statement = f"SELECT bt_index_check('{relation['oid']}', {not relation['code']})"
                 steps[database].append(_Step(name, relation["bytes"], statement))
                 if code := relation["code"]:
