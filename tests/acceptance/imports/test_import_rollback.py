@@ -203,6 +203,12 @@ def _what_arises_is_named(sides: Sides) -> None:
     assert "type public.mood, a key that public.ranks has lost" in said
     assert "granted to its login: postgres" in said
     assert "new table public.late, columns of" in importing(sides.stack, "--back", code=1)
+    old, opening = sides.source.uri(), f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS"
+    sql(old, f"{opening} true", "postgres")
+    sql(old, "BEGIN READ WRITE; CREATE TABLE late (); COMMIT")
+    assert "in the source too: columns of public.guarded" in imports(sides)
+    sql(old, "BEGIN READ WRITE; DROP TABLE late; COMMIT")
+    sql(old, f"{opening} false", "postgres")
     sql(sides.admin, "DROP TABLE late; ALTER TABLE guarded DROP more; SELECT lo_unlink(7003)")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -39,13 +39,23 @@ class Baseline:
         paused = dict.fromkeys(subscriptions.enabled(source, owned=True), True)
         return cls(obstacles.shape(copy), obstacles.checksums(source), owners.roles(source), paused)
 
-    def obstacles(self, here: Database) -> Iterator[str]:
-        """What has come into the way of a return since, unless the source was changed alike."""
+    def obstacles(self, here: Database, source: obstacles.Shape | None = None) -> Iterator[str]:
+        """What has come into the way of a return since, unless the `source` was changed alike.
+
+        Its shape only takes obstacles away, since another version may spell definitions otherwise.
+        """
         shape, checksums = obstacles.shape(here), obstacles.checksums(here, self.checksums)
+
+        def remaining(
+            compare: Callable[[obstacles.Shape, obstacles.Shape], list[str]],
+        ) -> list[str]:
+            still = compare(source or self.shape, shape)
+            return [name for name in compare(self.shape, shape) if name in still]
+
         findings = {
-            "needs these in the source too": obstacles.misfits(self.shape, shape),
-            "fails for rows that rely on changes which the source lacks": obstacles.risks(
-                self.shape, shape
+            "needs these in the source too": remaining(obstacles.misfits),
+            "fails for rows that rely on changes which the source lacks": remaining(
+                obstacles.risks
             ),
             "needs the right to write to these in the source, since they have changed": [
                 name for name, checksum in checksums.items() if checksum != self.checksums[name]

@@ -9,7 +9,7 @@ from functools import partial
 
 from pgstead.agent.common.units import format_size, some
 from pgstead.agent.health.finding import Finding
-from pgstead.clusters.imports import catalog, fence, replication, roles
+from pgstead.clusters.imports import catalog, fence, obstacles, replication, roles
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import find_primary
@@ -96,10 +96,22 @@ def _since_cut_over(ends: Ends, record: Record) -> Iterator[str]:
         try:
             if _has_leader(ends):
                 with ends.copy(one.target) as here:
-                    lines = baselines[one.source].obstacles(here)
+                    lines = list(baselines[one.source].obstacles(here))
+                    if lines and (source := _shape_if_open(ends, record, one.source)):
+                        lines = list(baselines[one.source].obstacles(here, source))
                 yield from (f"{one.target}: {line}" for line in lines)
         except ServerError as error:
             yield f"what is in the way of `--back` is not known: {error.message}"
+
+
+def _shape_if_open(ends: Ends, record: Record, name: str) -> obstacles.Shape | None:
+    """Of a source's database that its user has opened, to repeat a change there."""
+    is_open = f"SELECT datallowconn FROM pg_database WHERE datname = {literal(name)}"
+    with suppress(ServerError):  # `_of_closed_source` reports it
+        if ends.session.is_idle and ends.there(record.home).value(is_open):
+            with ends.source.database(name) as source:
+                return obstacles.shape(source)
+    return None
 
 
 def _has_leader(ends: Ends) -> bool:
