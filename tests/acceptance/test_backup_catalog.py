@@ -19,13 +19,24 @@ import psutil
 import psycopg
 import pytest
 
+from pgstead.agent.backups.left_damage import LeftDamage
 from pgstead.agent.daemon.member import LocalMember, Tls
+from pgstead.agent.health import facts
+from pgstead.agent.health.queries import ServerReader, SqlAsker
+from pgstead.agent.health.rules import findings
 from pgstead.clusters.backups import calls, catalog
 from pgstead.clusters.backups.timelines import holes
 from pgstead.machine import File, path
-from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS, SCRIPT, restore_command
+from pgstead.modules.backups.pgbackrest import (
+    LOGS,
+    PROGRAM,
+    PROGRAM_SETTINGS,
+    SCRIPT,
+    restore_command,
+)
 from pgstead.modules.base import Facts
 from pgstead.modules.parts.scripts import python
+from pgstead.platforms.local.account import service_account
 from pgstead.waiting import wait
 from support import lived_in
 from support.agent_package import install_program
@@ -249,6 +260,46 @@ def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> N
         idle_look(server, service)
         assert not catalog.warnings(seen(server))
     assert [one.damaged for one in seen(server).taken] == [True, True, False]
+
+
+def test_a_damaged_page_is_followed_on_the_former_leader(server: BackupServer) -> None:
+    server.sql("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
+    name = server.sql("SELECT pg_relation_filepath('orders')")
+    server.stop()
+    file = server.data / name
+    sound = file.read_bytes()
+    file.write_bytes(sound[:16000] + b"rust" + sound[16004:])
+    server.start()
+    server.ask("backup", kind="full")
+    places = (str(server.data), str(server.place("/run")))
+    damage = LeftDamage(*places, str(server.place(LOGS)), {})
+
+    @contextmanager
+    def opener(database: str) -> Iterator[SqlAsker]:
+        with psycopg.connect(server.uri(database), autocommit=True) as session:
+            yield lambda sql: str(
+                list(session.execute(sql.encode()).results())[-1].fetchall()[0][0]
+            )
+
+    def reported() -> list[str]:
+        with service_account(None).acting():
+            damage.update()
+        machine = facts.MachineFacts("db", inside=ServerReader(seconds=0).facts(opener))
+        return [
+            each.text for each in findings(facts.Facts((machine,))) if each.key == "damaged pages"
+        ]
+
+    assert reported() == [], "on the leader, the backups report it"
+    server.stop()
+    (server.data / "standby.signal").touch()
+    server.start()
+    expected = [f"db: a page that a backup found damaged is still damaged here, in {name}"]
+    assert reported() == expected
+    damage = LeftDamage(*places, str(server.folder("/rotated")), damage.note)
+    server.pg("pg_ctl", "-D", server.data, "promote")
+    assert reported() == expected
+    file.write_bytes(sound)
+    assert reported() == []
 
 
 @pytest.mark.guards_data

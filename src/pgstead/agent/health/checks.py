@@ -579,6 +579,11 @@ def _check_checksums(server: CheckedServer) -> Iterator[Finding]:
     step = "restore the table from a backup, or switch over and rebuild this server"
     if server.facts["standby"]:
         step = f"`pgstead rebuild {server.file} {server.machine}` copies its data again"
+    if files := server.facts.get("damaged"):
+        text = f"a page that a backup found damaged is still damaged here, in {some(files, 3)}"
+        yield Finding(
+            harmless(text), "checksums", f"check the disk, and {step}", key="damaged pages"
+        )
     for one in server.facts["checksums"]:
         where = f"database {shown_name(one['database'])}" if one["database"] else "shared catalogs"
         yield Finding(

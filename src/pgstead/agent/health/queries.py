@@ -263,6 +263,9 @@ finds it there through the server itself, and it is in no backup."""
 REFUSALS_FILE = ".pgstead-refusals"
 """In the same place: the series of refused logins that the agent has found in the log."""
 
+DAMAGE_FILE = ".pgstead-damage"
+"""In the same place: the files in which a former leader still has pages that were found damaged."""
+
 _SOCKETS = """btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "')"""
 
 _VISITED_QUERY = f"""
@@ -271,7 +274,7 @@ SELECT extract(epoch FROM now()) AS now,
   AS visited"""
 
 # A name that no role or database has is a stranger's guess, or a password in the wrong field.
-_REFUSALS_QUERY = f"""
+_NOTED_QUERY = f"""
 SELECT ARRAY(SELECT series FROM (
   SELECT cause, name, count, last - first AS seconds, EXISTS (
     SELECT FROM pg_stat_activity WHERE name = CASE WHEN of_database THEN datname ELSE usename END
@@ -283,7 +286,8 @@ SELECT ARRAY(SELECT series FROM (
   WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND (cause = 'pooler'
     OR of_database AND name IN (SELECT datname FROM pg_database WHERE NOT datistemplate)
     OR NOT of_database AND name IN (SELECT rolname FROM pg_roles))
-  ORDER BY count DESC) series) AS refusals"""
+  ORDER BY count DESC) series) AS refusals,
+  coalesce(pg_read_file({_SOCKETS} || '/{DAMAGE_FILE}', 0, 65536, true), '[]')::json AS damaged"""
 
 _UNREADABLE_FOLDER = re.compile(r'"pg_(?:wal|tblspc)/[^"]*": .*')
 
@@ -406,7 +410,7 @@ class ServerReader:
             except OSError as error:
                 found.update(temporary=[], temporary_error=str(error))
             with suppress(OSError):  # a damaged file
-                found.update(_document(ask, _REFUSALS_QUERY))
+                found.update(_document(ask, _NOTED_QUERY))
             try:
                 found.update(_document(ask, _LOST_FOLDERS_QUERY))
             except OSError as error:

@@ -63,6 +63,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     services_task,
     upkeep.backup_task,
     upkeep.second_backup_task,
+    upkeep.damaged_pages_task,
     upkeep.lost_clients_task,
     upkeep.idle_clients_task,
     upkeep.lost_slots_task,

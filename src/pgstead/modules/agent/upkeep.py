@@ -6,7 +6,7 @@ from pgstead.agent.backups.jobs import SECOND_TASK
 from pgstead.agent.backups.repository_names import SECOND
 from pgstead.machine import path
 from pgstead.modules.agent.tasks import Site, Task
-from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS, SERVICE
+from pgstead.modules.backups.pgbackrest import LOGS, PROGRAM, PROGRAM_SETTINGS, SERVICE
 from pgstead.modules.patroni_server.settings import is_logical
 from pgstead.modules.patroni_server.timings import server_timings
 from pgstead.modules.patroni_server.variables import PatroniServer
@@ -29,6 +29,14 @@ def second_backup_task(site: Site) -> Task | None:
     if first is None or site.stack.backup is None or site.stack.backup.second is None:
         return None
     return Task(SECOND_TASK, "backups/jobs.py", {**first.settings, "repository": SECOND})
+
+
+def damaged_pages_task(site: Site) -> Task | None:
+    if site.context.unreachable or not isinstance(site.variables, PatroniServer):
+        return None
+    if backup_task(site) is None:
+        return None
+    return Task("damaged-pages", "backups/left_damage.py", {"logs": path(LOGS)})
 
 
 def lost_clients_task(site: Site) -> Task | None:

@@ -218,8 +218,8 @@ def _release_check(need: versions.Need) -> Software:
     return Software(files=(check,), setup=(step("check-pgbackrest", path(done), creates=done),))
 
 
-_SPOOL, _LOCKS, _LOGS = (f"{HOME}/{name}" for name in ("spool", "locks", "logs"))
-_FOLDERS = (SETTINGS, NOTES, _SPOOL, _LOCKS, _LOGS)
+_SPOOL, _LOCKS, LOGS = (f"{HOME}/{name}" for name in ("spool", "locks", "logs"))
+_FOLDERS = (SETTINGS, NOTES, _SPOOL, _LOCKS, LOGS)
 """Those of which each repository has its own."""
 
 
@@ -241,7 +241,7 @@ def _configuration(context: Context, server: Server, name: str, backups: Backups
         days=settings.days,
         spool=path(folder_for(name, _SPOOL)),
         locks=path(folder_for(name, _LOCKS)),
-        logs=path(folder_for(name, _LOGS)),
+        logs=path(folder_for(name, LOGS)),
     )
     yield secret_file(configuration_of(name), text, "postgres")
     if s3 and s3.ca_certificate:
