@@ -266,11 +266,9 @@ REFUSALS_FILE = ".pgstead-refusals"
 DAMAGE_FILE = ".pgstead-damage"
 """In the same place: the files in which a former leader still has pages that were found damaged."""
 
-_SOCKETS = """btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "')"""
-
 _VISITED_QUERY = f"""
 SELECT extract(epoch FROM now()) AS now,
-  coalesce(pg_read_file({_SOCKETS} || '/{VISITED_FILE}', 0, 16777216, true), '{{}}')::json
+  coalesce(pg_read_file({SOCKET_FOLDER} || '/{VISITED_FILE}', 0, 16777216, true), '{{}}')::json
   AS visited"""
 
 # A name that no role or database has is a stranger's guess, or a password in the wrong field.
@@ -280,14 +278,16 @@ SELECT ARRAY(SELECT series FROM (
     SELECT FROM pg_stat_activity WHERE name = CASE WHEN of_database THEN datname ELSE usename END
       AND backend_type IN ('client backend', 'walsender') AND backend_start > to_timestamp(first)
     ) AS admitted
-  FROM json_to_recordset(pg_read_file({_SOCKETS} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
+  FROM json_to_recordset(
+      pg_read_file({SOCKET_FOLDER} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
     AS noted (cause text, name text, count int8, first float8, last float8),
     LATERAL (SELECT cause IN ('connect', 'closed') AS of_database) kind
   WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND (cause = 'pooler'
     OR of_database AND name IN (SELECT datname FROM pg_database WHERE NOT datistemplate)
     OR NOT of_database AND name IN (SELECT rolname FROM pg_roles))
   ORDER BY count DESC) series) AS refusals,
-  coalesce(pg_read_file({_SOCKETS} || '/{DAMAGE_FILE}', 0, 65536, true), '[]')::json AS damaged"""
+  coalesce(pg_read_file({SOCKET_FOLDER} || '/{DAMAGE_FILE}', 0, 65536, true), '[]')::json
+  AS damaged"""
 
 _UNREADABLE_FOLDER = re.compile(r'"pg_(?:wal|tblspc)/[^"]*": .*')
 
