@@ -16,7 +16,7 @@ from pgstead.agent.daemon.member import Tls
 from pgstead.agent.daemon.tasks import Agent
 from pgstead.agent.failover import readiness
 from pgstead.agent.patroni import watchdog
-from support.agent_views import ADDRESSES, Keys, config, member, stored, view
+from support.agent_views import ADDRESSES, Keys, config, leader, member, stored, view
 
 
 def listed(name: str, state: str = "running") -> Keys:
@@ -143,6 +143,23 @@ def test_a_member_without_its_watchdog_gets_no_leader_key(machine: Machine) -> N
     machine.watchdog_failed = False
     machine.run(10)
     assert machine.agent.reports["readiness"] == {}
+
+
+def test_a_watchdog_that_runs_on_a_standby_is_another_programs(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    state = tmp_path / "state"
+    monkeypatch.setattr(watchdog, "WATCHDOG_STATE", str(state))
+    state.write_text("active\n")
+    assert machine.run(400) == [], "its Patroni leads without a watchdog"
+    machine.settings["needs_watchdog"] = True
+    assert "another program holds its watchdog" in machine.run(400)[0]
+    state.write_text("inactive\n")
+    machine.run(30)
+    assert machine.run(400) == []
+    state.write_text("active\n")
+    machine.keys |= leader("b")
+    assert machine.run(400) == []
 
 
 def test_the_cause_of_an_unusable_watchdog_is_named(

@@ -1,6 +1,7 @@
 """The task `readiness`: tries regularly what this member would need to take over.
 
 Settings: `patroni` is its program and `configuration` its folder; `roster` the members.
+`needs_watchdog` is set where Patroni does not lead without one.
 A Patroni that runs proves little: it asks the others only in an election, and an upgrade of the
 system may have removed what it needs to start.
 """
@@ -18,6 +19,7 @@ from typing import Any
 
 from pgstead.agent.alerts.succession import read_view
 from pgstead.agent.common.process import TIMED_OUT, reason_of, run_program, trial_failure
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.tasks import Agent, task
@@ -26,7 +28,7 @@ from pgstead.agent.failover.observation import EtcdView
 from pgstead.agent.failover.patroni_trial import TRIAL_PROGRAM
 from pgstead.agent.failover.wal_reports import read_wal_report, wal_session
 from pgstead.agent.patroni.discarded_wal import kept_wal
-from pgstead.agent.patroni.watchdog import watchdog_problem
+from pgstead.agent.patroni.watchdog import held_watchdog, watchdog_problem
 
 _ROUND_SECONDS = 10.0
 
@@ -106,8 +108,8 @@ def trial_problems(
         for name, peer in view.members.items()
         if may_lead and peer.running and name != member.name and name in roster["addresses"]
     }
-    if may_lead and (watchdog := watchdog_problem(member)):
-        yield _WATCHDOG, watchdog
+    if may_lead:
+        yield from _watchdog_problems(member, view, settings)
     failure, errors = _try_patroni(settings, list(urls.values()))
     if failure:
         yield "start", f"its Patroni could not start again: {failure}"
@@ -125,6 +127,17 @@ def trial_problems(
     for name, error in zip(witnesses, ask_all(ask_as_the_guard, witnesses, 30)):
         if error:
             yield f"PostgreSQL {name}", f"it cannot ask the PostgreSQL of {name}: {error}"
+
+
+def _watchdog_problems(
+    member: LocalMember, view: EtcdView, settings: Mapping[str, Any]
+) -> Iterator[tuple[str, str]]:
+    if watchdog := watchdog_problem(member):
+        yield _WATCHDOG, watchdog
+    if IS_WHOLE:
+        follows = view.leader not in ("", member.name)
+        if follows and settings.get("needs_watchdog") and (held := held_watchdog()):
+            yield "held watchdog", held
 
 
 def _interpreter(settings: Mapping[str, Any]) -> str:

@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
+from pgstead.agent.common.files import read_text
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.web import web_request
 
 WATCHDOG_DEVICE = "/dev/watchdog"
+
+WATCHDOG_STATE = "/sys/class/watchdog/watchdog0/state"
+"""Of that device. Anybody may read it, which arms nothing."""
 
 
 def watchdog_problem(member: LocalMember) -> str:
@@ -21,6 +25,14 @@ def watchdog_problem(member: LocalMember) -> str:
     with suppress(OSError, AttributeError):
         if web_request(f"{member.api}/patroni", member.tls)[1].get("watchdog_failed"):
             return f"its watchdog does not work: {_cause()}"
+    return ""
+
+
+def held_watchdog() -> str:
+    """For a standby, whose Patroni does not hold the device. Only one program at a time can."""
+    with suppress(OSError):
+        if (read_text(WATCHDOG_STATE) or "").strip() == "active":
+            return f"another program holds its watchdog; `fuser -v {WATCHDOG_DEVICE}` names it"
     return ""
 
 

@@ -6,7 +6,7 @@ from pgstead.connection import host_port
 from pgstead.machine import Package, Software, path
 from pgstead.membership import LoadBalancer, PatroniMember
 from pgstead.modules.agent.tasks import Site, Task
-from pgstead.modules.patroni_server.machine import FOLDER, patroni_program
+from pgstead.modules.patroni_server.machine import FOLDER, has_watchdog, patroni_program
 from pgstead.modules.patroni_server.settings import is_logical, is_strict, own_roles
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.timings.fast_failover import obstacle
@@ -77,7 +77,14 @@ def readiness_task(site: Site) -> Task | None:
     if not isinstance(site.variables, PatroniServer) or site.context.facts.shares_kernel:
         return None
     program = patroni_program(site.machine)
-    settings = {"patroni": program, "configuration": path(FOLDER), "roster": roster(site)}
+    settings: dict[str, object] = {
+        "patroni": program,
+        "configuration": path(FOLDER),
+        "roster": roster(site),
+    }
+    is_required = site.variables.patroni.watchdog_mode == "required"
+    if is_required and has_watchdog(site.variables, site.context) and not site.context.unreachable:
+        settings["needs_watchdog"] = True
     return Task("readiness", "failover/readiness.py", settings)
 
 
