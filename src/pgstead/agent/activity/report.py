@@ -5,6 +5,7 @@ The times are whole minutes, in seconds since 1970. `pgstead inspect load` sends
 
 from __future__ import annotations
 
+import gc
 import os
 import sqlite3
 import sys
@@ -147,4 +148,5 @@ def report(file: str, since: int, until: int, step: int) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
+    gc.disable()  # it would take a quarter of the time for a week, and nothing here has cycles
     print(records_as_json(report(sys.argv[1], *map(int, sys.argv[2:]))))
