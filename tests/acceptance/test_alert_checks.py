@@ -1,9 +1,10 @@
 """Each check fires on real servers, and clears. Limits of time and size are lowered."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,9 @@ from psycopg.conninfo import make_conninfo
 
 from pgstead.agent.alerts.checks_task import AgentChecks
 from pgstead.agent.alerts.machine_checks import CHECKED
+from pgstead.agent.alerts.unsent import failing_senders, mark_unsent
 from pgstead.agent.daemon.main import load_agent
-from pgstead.agent.health import checks, problems
+from pgstead.agent.health import checks, problems, queries
 from pgstead.agent.health.finding import as_finding
 from pgstead.agent.health.problems import Filling
 from pgstead.agent.health.reports import report_of
@@ -216,6 +218,47 @@ def test_a_sequence_ends_with_its_column(cluster: Cluster) -> None:
     cluster.connect().execute("BEGIN; ALTER SEQUENCE many.s1 RESTART")
     cluster.problem("many.wide (98 %)")
     app.execute("ALTER TABLE many.t ALTER id TYPE bigint")
+
+
+def test_status_shows_what_the_agent_saw_where_it_had_no_time(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin = cluster.connect("postgres", dbname="postgres")
+    admin.execute("CREATE DATABASE last")
+    with closing(cluster.connect("postgres", dbname="last")) as last:
+        last.execute("CREATE TABLE orders (id serial); SELECT setval('orders_id_seq', 2147483647)")
+    with monkeypatch.context() as hurried:
+        hurried.setattr(queries, "_DATABASES_SECONDS", 0.0)
+        seen = latest(
+            lambda: status(cluster.session),
+            lambda now: bool(now.problems),
+            deadline=150,
+            interval=(3, 3),
+        )
+    assert re.search(r"orders_id_seq .* \(seen by an agent \d minutes? ago\)", seen.problems[0])
+    with closing(cluster.connect("postgres", dbname="last")) as last:
+        last.execute("DROP TABLE orders")
+    assert status(cluster.session).whole, "it looks there first, and does not wait for the agent"
+    admin.execute("DROP DATABASE last")
+
+
+def test_an_agent_shows_another_through_its_server_that_it_cannot_send(cluster: Cluster) -> None:
+    files = (
+        cluster.session.local_platform.reach(name).read(SETTINGS)
+        for name in (cluster.leader, cluster.standby)
+    )
+    first, second = (load_agent(json.loads(text or "")).member for text in files)
+    for fails in (True, False):
+        mark_unsent(first, fails=fails)
+        assert failing_senders(second, {"first": first.address}) == ({"first"} if fails else set())
+
+
+def test_etcds_space_is_seen_without_a_login(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as strict:
+        strict.setattr(problems, "ETCD_SHARE", 0.0)
+        cluster.notice("etcd-1: etcd uses")
 
 
 def test_settings_passwords_and_an_invalid_database(cluster: Cluster) -> None:

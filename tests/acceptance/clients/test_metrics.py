@@ -21,11 +21,7 @@ import pytest
 import yaml
 
 from pgstead import monitoring
-from pgstead.agent.health import problems
-from pgstead.agent.health.finding import about
-from pgstead.alerts import limits
 from pgstead.membership import SITE_SLOT
-from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import prometheus
 from support.awkward_settings import awkward_settings
@@ -143,6 +139,19 @@ def test_prometheus_feeds_panels_and_rules_and_maintenance_disturbs_nobody(
     each_rule_finds_its_metrics(server)
     pooled_clients_get_no_error_from_restarts_in_either_order(server.stack)
     that_maintenance_has_fired_no_alert(server)
+    what_an_agent_finds_reaches_its_rule(server)
+
+
+def what_an_agent_finds_reaches_its_rule(server: Prometheus) -> None:
+    with psycopg.connect(server.stack.dsn("--admin"), autocommit=True) as session:
+        session.execute("CREATE ROLE lapsed LOGIN VALID UNTIL '2000-01-01'")
+        session.execute("CREATE DATABASE lapsed OWNER lapsed")
+        try:
+            (alert,) = wait_for_result(server, 'ALERTS{alertname="ProblemFound"}')
+        finally:
+            session.execute("DROP DATABASE lapsed")
+            session.execute("DROP ROLE lapsed")
+    assert alert["metric"]["subject"] == f"{server.stack.leader()} checks password of lapsed"
 
 
 def each_panel_shows_something(server: Prometheus) -> None:
@@ -173,7 +182,7 @@ def each_rule_finds_its_metrics(server: Prometheus) -> None:
     with psycopg.connect(server.stack.dsn("--admin"), autocommit=True) as session:
         # One rule names the slot of a second site. Patroni leaves a temporary one alone.
         session.execute("SELECT pg_create_physical_replication_slot(%s, true, true)", [SITE_SLOT])
-        for rule in rules:
+        for rule in (rule for rule in rules if rule["alert"] != "ProblemFound"):
             assert COMPARED.search(rule["expr"]), rule["alert"]
             wait_for_result(server, EXCEPT.sub("", COMPARED.sub("", rule["expr"])))
     assert len(rules) > 20
@@ -250,15 +259,3 @@ def test_a_port_that_is_taken_is_an_error_until_it_is_free(stack: Stack) -> None
     stack.run("psql", str(stack.file), "--", "-c", "SELECT 1")
     stack.up()
     assert status_of(scrape_job(stack), "/haproxy", "prometheus:PASSWORD") == 200
-
-
-@pytest.mark.exhaustive
-def test_the_space_of_etcd_is_seen_without_a_login(
-    stack: Stack, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """With a limit that everything exceeds."""
-    monkeypatch.setenv("HOME", str(stack.folder / "home"))
-    monkeypatch.setattr(problems, "ETCD_SHARE", 0.0)
-    with open_session(stack.file) as session:
-        found = limits.running_out(session.machines, stack.file)
-    assert [about(one) for one in found] == ["etcd-1 space"]

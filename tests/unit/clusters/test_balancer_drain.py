@@ -106,6 +106,7 @@ def by_up(file: Path, hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> list[str
 def by_maintenance(file: Path, hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """What `maintenance` says of a host that has only `NAME`."""
     monkeypatch.setattr(maintenance, "stop_machine", lambda *_: hosts.done.append("stop"))
+    monkeypatch.setattr(maintenance, "_tell_agents", lambda _: None)
     planned, said = Resting("db1", (NAME,), (), drain_seconds=0.01), list[str]()
     with open_session(file, command="maintenance") as session, ExitStack() as draining:
         for step in maintenance._stop(session, session.groups, planned, draining, said.append):

@@ -1,7 +1,7 @@
 """What was seen of a stack. `rules.findings` judges it, whoever has collected it.
 
-Each fact is a value, or `Unknown` with the reason. A collector leaves `NOT_ASKED` where it cannot
-or need not look; only that kind of unknown is no finding.
+Each fact is a value, or `Unknown` with the reason. A server whose answer is unknown is not healthy,
+unless it was `NOT_ASKED`: a collector leaves that where it cannot or need not look.
 """
 
 from __future__ import annotations
