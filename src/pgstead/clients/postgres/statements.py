@@ -33,9 +33,10 @@ class AlreadyExists(ClientError):
 
 
 @contextmanager
-def logged_if_failed(server: str, statement: str) -> Iterator[None]:
+def logged_if_failed(server: str, statement: str | bytes) -> Iterator[None]:
     """The debug log gets only the statement's first words, which end before any value."""
-    beginning = _BEFORE_VALUES.match(statement)
+    text = statement.decode(errors="replace") if isinstance(statement, bytes) else statement
+    beginning = _BEFORE_VALUES.match(text)
     with debug_log.call(f"{server}: {beginning[0] if beginning else ''} ...") as call:
         call.outcome = None
         yield
