@@ -1,4 +1,4 @@
-"""Tests without servers reach nothing but this computer's loopback."""
+"""Tests without servers reach nothing but this computer's loopback, or a network of their own."""
 
 from __future__ import annotations
 
@@ -16,16 +16,21 @@ def _no_route_to_others(request: pytest.FixtureRequest, monkeypatch: pytest.Monk
     """A plan asks the addresses in its stack file, which here may belong to somebody's machine."""
     if request.node.get_closest_marker("real"):
         return
-    connect = socket.socket.connect
+    connect, usual = socket.socket.connect, _network()
 
     def on_loopback(link: socket.socket, address: Any) -> None:
         is_remote = link.family in (socket.AF_INET, socket.AF_INET6) and not _is_own(address[0])
         # Connecting a datagram socket sends nothing: it only finds the own address of a route.
-        if is_remote and link.type == socket.SOCK_STREAM:
+        if is_remote and link.type == socket.SOCK_STREAM and _network() == usual:
             raise OSError(errno.ENETUNREACH, os.strerror(errno.ENETUNREACH))
         connect(link, address)
 
     monkeypatch.setattr(socket.socket, "connect", on_loopback)
+
+
+def _network() -> str:
+    """The calling thread's namespace."""
+    return os.path.realpath("/proc/thread-self/ns/net").rpartition("/")[2]
 
 
 def _is_own(host: str) -> bool:
