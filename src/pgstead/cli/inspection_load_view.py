@@ -27,6 +27,10 @@ def show_load(load: Load, console: Console) -> None:
     console.print(f"Load from {between(load.since, load.until)} {zone}", style="bold")
     if not load.has_samples:
         console.print("There are no samples of that time, so its load is unknown.", style="yellow")
+    elif load.unanswered and not load.peaks:
+        names = ", ".join(left_out.machine for left_out in load.unanswered)
+        text = f"The load of {names} is unknown, and the other samples have no peak."
+        console.print(text, style="yellow", markup=False)
     elif not load.waits:
         console.print("No session was active in the samples that there are.")
     elif not load.peaks:
@@ -99,10 +103,15 @@ def _show_statements(load: Load, console: Console) -> None:
         return
     console.print("\nStatements", style="bold")
     figures = aligned(
-        [(duration(entry.seconds), percent(entry.share)) for entry in load.statements]
+        [
+            (duration(entry.seconds), percent(entry.share))
+            if entry.seconds
+            else (duration((entry.calls or 0) * (entry.mean_seconds or 0)), "")
+            for entry in load.statements
+        ]
     )
     for line, entry in zip(figures, load.statements, strict=True):
-        wait = next(iter(entry.waits), "in no sample")
+        wait = next(iter(entry.waits), "by pg_stat_statements")
         where = f" on {', '.join(entry.machines)}" if load.members[1:] else ""
         about = f"{statement_summary(entry)}{where}"
         _line(Text.assemble(f"{line}  {wait}  ", (about, "dim")), 0, console)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Collection, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from pgstead import agent, deadline
+from pgstead.agent.activity.copies import copy_of
 from pgstead.agent.activity.task import ACTIVITY_TASK
 from pgstead.clusters.agents import tasks_of
 from pgstead.clusters.inspection import activity as _activity
@@ -242,6 +244,7 @@ def load(session: Session, span: Span, *, limit: int = 10, machine: str | None =
     asked = {name: partial(_load_report, session, name, span) for name in names}
     answers = deadline.answers(asked, {"error": "it did not answer in time"}, _SECONDS)
     reports = {name: answer for name, answer in answers.items() if "error" not in answer}
+    reports |= _copied_reports(session, answers.keys() - reports.keys(), span)
     missing = tuple(
         Unanswered(name, texts.printable(redact(answer["error"])))
         for name, answer in answers.items()
@@ -259,10 +262,33 @@ def load(session: Session, span: Span, *, limit: int = 10, machine: str | None =
     return merged(span, reports, missing, limit=limit, now=now)
 
 
-def _load_report(session: Session, machine: str, span: Span) -> dict[str, Any]:
+def _copied_reports(
+    session: Session, missing: AbstractSet[str], span: Span
+) -> dict[str, dict[str, Any]]:
+    """For each of these members, the most complete copy that the others have of its samples."""
+    asked = {
+        (name, holder): partial(_load_report, session, holder, span, copy_of(SAMPLES, name))
+        for scope in session.groups.patroni.values()
+        for name in missing & scope.members.keys()
+        for holder in scope.members.keys() - missing
+    }
+    late: dict[str, Any] = {"error": "it did not answer in time"}
+    copies = [
+        (sum(slot["samples"] for slot in answer["period"]["slots"].values()), name, holder, answer)
+        for (name, holder), answer in deadline.answers(asked, late, _SECONDS).items()
+        if "error" not in answer
+    ]
+    return {
+        name: {**answer, "has_room": True, "copied_by": holder}
+        for samples, name, holder, answer in sorted(copies, key=lambda copy: copy[:3])
+        if samples
+    }
+
+
+def _load_report(session: Session, machine: str, span: Span, file: str = SAMPLES) -> dict[str, Any]:
     """The program is sent along, so that it is today's, and there even without an agent."""
     start = (python(Facts(session.platform.kind, {})), "-IS", "-c")
-    arguments = map(str, (path(SAMPLES), span.since, span.until, span.step))
+    arguments = map(str, (path(file), span.since, span.until, span.step))
     argv = as_user("postgres", (*start, agent.source("activity/report.py"), *arguments))
     try:
         done = (

@@ -100,8 +100,27 @@ def test_a_lock_is_found_afterwards_by_the_command_and_in_the_console(
     assert f"session {pid}, idle in transaction, app@app billing: blocked up to 2" in text
     assert "Patroni" not in text
     assert "no samples from" in stack.run("inspect", "--since", "8d").stdout
+    the_lock_is_found_without_the_leaders_own_samples(stack, leader, pid)
     if chromium.PROGRAM:
         a_range_is_chosen_in_the_console(stack, pid)
+
+
+def the_lock_is_found_without_the_leaders_own_samples(stack: Stack, leader: str, pid: int) -> None:
+    """The sampler goes on writing to its open file, which the command's user cannot read."""
+    own = Path(agent_settings(stack, leader)["tasks"]["activity"]["file"])
+
+    def from_the_copy() -> Any:
+        own.chmod(0)
+        try:
+            load = stack.json("inspect", "load")
+        finally:
+            own.chmod(0o600)
+        return load if any(each["pid"] == pid for each in load["blockers"]) else None
+
+    load = wait(from_the_copy, deadline=120, interval=(5, 5), what="a standby's copy")
+    assert {each["machine"] for each in load["blockers"]} == {leader}
+    assert load["unanswered"] == []
+    assert any(f"the samples of {leader} cannot be read" in note for note in load["notes"])
 
 
 def a_range_is_chosen_in_the_console(stack: Stack, pid: int) -> None:
@@ -159,7 +178,7 @@ def test_totals_queues_and_prepared_transactions_are_read(stack: Stack, connect:
             )
     finally:
         holder.execute("rollback prepared 'sampled'")
-    assert list(blockers) == [joined_key("prepared transaction", "", "", "", "")]
+    assert list(blockers) == [joined_key("prepared transaction", "", "app", "app", "")]
 
 
 def test_a_hanging_disk_stops_the_sampler_and_not_the_agent(stack: Stack, tmp_path: Path) -> None:

@@ -68,8 +68,8 @@ def _gaps(starts: Iterable[int], length: int, since: int, until: int) -> Iterato
 
 
 def _peaks(store: Store, whole: Period, length: int) -> Iterator[dict[str, Any]]:
-    """Statements that rose together and had the same wait are one peak."""
-    told: list[tuple[Rise, str]] = []
+    """Statements that rose together and had the same wait or blocker are one peak."""
+    told: list[tuple[Rise, dict[str, Any]]] = []
     read = cache(partial(_read, store))
     for rise in ranked_rises(whole.slots, length)[: 4 * MOST_PEAKS]:
         first = rise.since - rise.since % MINUTE
@@ -81,11 +81,15 @@ def _peaks(store: Store, whole: Period, length: int) -> Iterator[dict[str, Any]]
             rise.since = exact[0].since
             rise.until = exact[-1].until
         peak = _peak(rise, minutes, whole)
-        if not any(
-            wait == peak["wait"] and 2 * rise.overlap(other) > max(map(_seconds, (rise, other)))
-            for other, wait in told
-        ):
-            told.append((rise, peak["wait"]))
+        for other, earlier in told:
+            blockers = peak["cause"].blockers.keys() & earlier["cause"].blockers.keys()
+            is_alike = blockers or peak["wait"] == earlier["wait"]
+            if is_alike and 2 * rise.overlap(other) > max(map(_seconds, (rise, other))):
+                if rise.series is other.series and rise.key != other.key:
+                    earlier["sessions"] += peak["sessions"]
+                break
+        else:
+            told.append((rise, peak))
             yield peak
 
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.activity.copies import COPY_SECONDS, Copier
 from pgstead.agent.activity.figures import HostReader, PoolerReader
 from pgstead.agent.activity.periods import MINUTE, SLOT, Period
 from pgstead.agent.activity.sessions import SessionSampler
@@ -139,6 +140,17 @@ def _read_each_minute(
         pause = MINUTE - (time.time() + 1) % MINUTE
 
 
+def _copy_samples(copier: Copier, member: LocalMember, ended: threading.Event) -> None:
+    trouble = Trouble("the copying of the leader's samples")
+    while not ended.wait(COPY_SECONDS):
+        try:
+            if _is_up(member):
+                copier.round()
+                trouble.note()
+        except (OSError, ValueError, LookupError, NewerFormat, sqlite3.Error) as error:
+            trouble.note(error)
+
+
 def _end_with_input(ended: threading.Event) -> None:
     """The agent has ended or reloaded itself. The other threads may hang in libpq."""
     while os.read(sys.stdin.fileno(), 1):
@@ -165,6 +177,9 @@ def run_sampler(settings: Mapping[str, Any]) -> None:
     for what, read in readers.items():  # each may hang by itself
         arguments = (what, read, recorder, ended)
         threading.Thread(target=_read_each_minute, args=arguments, daemon=True).start()
+    if peers := settings.get("peers"):
+        copying = (Copier(member, settings["file"], peers), member, ended)
+        threading.Thread(target=_copy_samples, args=copying, daemon=True).start()
     try:
         _sample_sessions(member, recorder, ended)
     except NewerFormat as error:

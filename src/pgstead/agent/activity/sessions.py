@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -22,7 +22,7 @@ from pgstead.agent.activity.periods import (
 )
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.postgres.own_work import is_own_session
+from pgstead.agent.postgres.own_work import OWN_BEGINNING, is_own_session
 
 READ_ONLY = """
 set default_transaction_read_only = on; set statement_timeout = '5s'; set lock_timeout = '200ms';
@@ -99,6 +99,7 @@ class SessionSampler:
             session
             for session in (SampledSession(*row[1:]) for row in rows if row[1])
             if not is_own_session(session.role, session.application, self._superuser)
+            if not (session.role == self._superuser and OWN_BEGINNING.match(session.query))
         ]
         slot = Slot(samples=1, as_primary=int(rows[0][0] == "f"))
         period = Period({second - second % SLOT: slot})
@@ -145,7 +146,8 @@ class SessionSampler:
         rows = self._rows(_BLOCKERS.format(waiting=", ".join(asked)))
         blocked_by = {row[1]: row[0].split() for row in rows if row[0]}
         sessions = {row[1]: SampledSession(*row[1:]) for row in rows}
-        sessions[_PREPARED.pid] = _PREPARED
+        if any(_PREPARED.pid in pids for pids in blocked_by.values()):
+            sessions[_PREPARED.pid] = self._prepared({session.database for session in waiting})
         heads = {pid: head_of_queue(pid, blocked_by) for pid in blocked_by}
         blockers: dict[str, Blocking] = {}
         keys: dict[str, str] = {}
@@ -161,6 +163,14 @@ class SessionSampler:
             blocking.most_waiting += 1
             add_counts(blocking.victims, {statements[pid]: 1})
         return blockers
+
+    def _prepared(self, databases: Container[str]) -> SampledSession:
+        """With its database and role, if all that may be meant have the same."""
+        rows = self._rows("select distinct database, owner from pg_prepared_xacts")
+        clients = [row for row in rows if row[0] in databases]
+        if len(clients) != 1:
+            return _PREPARED
+        return _PREPARED._replace(database=clients[0][0], role=clients[0][1])
 
 
 def head_of_queue(pid: str, blocked_by: Mapping[str, Sequence[str]]) -> str:

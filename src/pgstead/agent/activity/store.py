@@ -62,12 +62,14 @@ def remove_store(file: str) -> None:
 class Store:
     """Raises `NewerFormat`, `OSError` and `sqlite3.Error`. One thread at a time may use it."""
 
-    def __init__(self, file: str, *, writes: bool) -> None:
+    def __init__(self, file: str, *, writes: bool, hours: int = WEEK // HOUR) -> None:
+        """It keeps so many `hours`."""
         if writes and not os.path.exists(file):  # SQLite gives its other files the same mode
             os.close(os.open(file, os.O_CREAT | os.O_WRONLY, 0o600))
         place = f"file:{quote(file)}?mode={'rw' if writes else 'ro'}"
         self._database = sqlite3.connect(place, uri=True, check_same_thread=False)
         self._rolled_up = 0
+        self._hours = hours
         try:
             self._format = self._database.execute("pragma user_version").fetchone()[0]
             if self._format <= STORE_FORMAT and writes:
@@ -101,13 +103,13 @@ class Store:
     def close(self) -> None:
         self._database.close()
 
-    def add(self, minute: int, more: Period) -> None:
-        """Add to the minute with that start."""
+    def add(self, minute: int, more: Period, *, replaces: bool = False) -> None:
+        """Add to the minute with that start, or replace it."""
         hour = minute - minute % HOUR
         with self._database:
             # An hour has a row already if the clock was put back.
             self._database.execute("delete from hours where start = ?", (hour,))
-            period = self._sum(_MINUTES, minute, minute + MINUTE)
+            period = Period() if replaces else self._sum(_MINUTES, minute, minute + MINUTE)
             period.add(more)
             self._write(_MINUTES, minute, period)
         if hour != self._rolled_up:
@@ -126,7 +128,7 @@ class Store:
                 self._write(_HOURS, hour, self._sum(_MINUTES, hour, hour + HOUR).coarser(MINUTE))
         with self._database:
             oldest = self._database.execute(
-                "select start from hours order by start desc limit 1 offset ?", (WEEK // HOUR - 1,)
+                "select start from hours order by start desc limit 1 offset ?", (self._hours - 1,)
             ).fetchone()
             if oldest:
                 self._database.execute("delete from minutes where start < ?", oldest)

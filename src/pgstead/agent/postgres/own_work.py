@@ -13,6 +13,9 @@ _HOUSEKEEPING = re.compile(
 )
 """What Patroni and pgstead ask as superuser, several times a second."""
 
+OWN_BEGINNING = re.compile(r"\s*SET (?:LOCAL pg_stat_statements\.track|idle_session_timeout)\b")
+"""Of statements that pgstead sends as superuser in sessions without its name."""
+
 
 def is_own_session(role: str, application: str, superuser: str) -> bool:
     return role in _OWN_ROLES or (role == superuser and bool(_OWN_APPLICATIONS.match(application)))

@@ -154,7 +154,7 @@ class Blocker:
     @property
     def who(self) -> str:
         if not self.pid:
-            return "a prepared transaction"
+            return f"a prepared transaction{f' of {self.client}' if self.client.role else ''}"
         return ", ".join(filter(None, (f"session {self.pid}", self.state, str(self.client))))
 
     @property
@@ -292,13 +292,20 @@ def merged(
         ),
         poolers=tuple(_poolers(total)),
         curve=tuple(_curve(span, periods, [left.machine for left in unanswered], written)),
-        notes=tuple(
-            f"{machine} takes no samples now, since its disk is nearly full"
-            for machine, report in reports.items()
-            if not report["has_room"]
-        ),
+        notes=tuple(_notes(reports)),
         unanswered=unanswered,
     )
+
+
+def _notes(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
+    for machine, report in reports.items():
+        if not report["has_room"]:
+            yield f"{machine} takes no samples now, since its disk is nearly full"
+        if holder := report.get("copied_by"):
+            yield (
+                f"the samples of {machine} cannot be read; {holder} has a copy of those from its"
+                " time as the leader, without the last seconds"
+            )
 
 
 def clock(moment: datetime) -> str:

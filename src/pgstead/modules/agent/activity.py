@@ -5,7 +5,7 @@ from __future__ import annotations
 from pgstead.agent.activity.task import ACTIVITY_TASK
 from pgstead.machine import Software, path
 from pgstead.membership import AGENT, PatroniMember, StandaloneServer
-from pgstead.modules.agent.alerts import checks_settings
+from pgstead.modules.agent.alerts import checks_settings, watched_by
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import AGENT_NOTES, FOLDER
@@ -30,6 +30,11 @@ def activity_task(site: Site) -> Task | None:
         "file": path(SAMPLES),
         "databases": list(dict.fromkeys(("postgres", *with_totals)))[:2],
         "poolers": checks_settings(site.machine, site.machines)["poolers"],
+        "peers": {
+            other.name: other.peer_address
+            for other in watched_by(site.machine, site.machines)
+            if isinstance(other.membership, PatroniMember) and other.name != site.machine.name
+        },
     }
     files = installed_program(site.context, SAMPLER, "activity/sampler.py", service=AGENT)
     return Task(ACTIVITY_TASK, "activity/task.py", settings, Software(files=files))
