@@ -89,6 +89,15 @@ def timeline(production: Production) -> int:
     return int(segment[:8], 16)
 
 
+def the_dead_host_is_one_problem_and_its_load_is_known(stack: Stack, member: str) -> None:
+    down = [each for each in stack.status(code=1)["findings"] if each["check"] == "down"]
+    (of_host,) = (finding for finding in down if finding["host"] == f"db{member[-1]}")
+    assert of_host["text"].startswith(f"{member}, etcd-{member[-1]}, load-balancer-{member[-1]}: ")
+    load = stack.json("inspect", "load")
+    (copied,) = (each for each in load["members"] if each["machine"] == member)
+    assert copied["primary_seconds"] > 0
+
+
 def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     """The leader loses its power, and nobody runs a command to mend that."""
     stack, hook = production.stack, production.hook
@@ -115,6 +124,8 @@ def the_agents_fail_over_and_send_an_alert(production: Production) -> None:
     assert 0 < change["outage"] <= outage + 1
     assert f"could not ask {leader}" in history.stderr
     assert any(change["text"] in each["text"] for each in hook.posted[earlier:])
+    if isinstance(production.platform, Hosts):
+        the_dead_host_is_one_problem_and_its_load_is_known(stack, leader)
 
     production.platform.power_on(stack, leader)
     production.await_equal_members()
