@@ -64,7 +64,7 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
         assert f"{', '.join(f'machine.{each}' for each in ETCD)}: is gone" in said
         assert "Patroni's leader key, dynamic configuration and history" in said
         assert "PostgreSQL's own data is untouched" in said
-        assert said.endswith(f"--recreate {name}")
+        assert f"--recreate {name} debug log: " in said
         assert all(stack.plan()[f"machine.{each}"]["action"] == "refuse" for each in ETCD)
         changed = stack.up("--recreate", name)["changed"]
         assert {name, *(f"machine.{each}" for each in ETCD)} <= set(changed)
