@@ -5,14 +5,15 @@ from __future__ import annotations
 import json
 import os
 import random
-import re
 import sqlite3
+import subprocess
 import sys
 import time
 from contextlib import closing
 from pathlib import Path
 
 import psutil
+import psycopg
 from idle import supervisor_of
 from measures import ROOT, Measure, note, run, seconds
 from quickstart import PGSTEAD, stack
@@ -24,7 +25,7 @@ from pgstead.agent.activity.task import SAMPLER_PROCESS
 sys.path.append(str(ROOT / "tests"))
 from support.activity import crowded_minute
 
-IDLE_SECONDS, PGBENCH_SECONDS, CLIENTS = 60, 15, 16
+IDLE_SECONDS, PHASE_SECONDS, PAIRS, CLIENTS = 60, 2, 15, 16
 
 
 def processor_seconds(pid: int) -> float:
@@ -61,25 +62,42 @@ def idle_percent(member: Member) -> float:
     return 100 * (member.used() - before) / IDLE_SECONDS
 
 
-def transactions_per_second(uri: str) -> float:
-    argv = ["pgbench", "-n", "-c", str(CLIENTS), "-j", "2", "-T", str(PGBENCH_SECONDS), uri]
-    return float(re.findall(r"tps = ([\d.]+)", seconds(argv)[1])[0])
+def pgbench_round(member: Member, uri: str) -> tuple[float, float]:
+    """In percent: the transactions that are lost, and the sampling's share of a core.
 
+    The samplers are stopped and continued in short phases of one run, since the speed of separate
+    runs differs by far more than they cost.
+    """
+    argv = ["pgbench", "-n", "-c", str(CLIENTS), "-j", "2", "-T", "3600", uri]
+    done, took = {True: 0, False: 0}, {True: 0.0, False: 0.0}
+    with (
+        subprocess.Popen(argv, stdout=subprocess.DEVNULL) as pgbench,
+        psycopg.connect(member.admin, autocommit=True) as admin,
+    ):
 
-def pgbench_pair(member: Member, uri: str, *, sampled_first: bool) -> tuple[float, float]:
-    """In percent: the transactions that are lost, and the sampling's share of a core."""
-    rates = {}
-    before = member.used()
-    for is_sampled in (sampled_first, not sampled_first):
-        for sampler in () if is_sampled else member.samplers:
-            sampler.suspend()
+        def position() -> tuple[int, float]:
+            ((number,),) = admin.execute("select txid_snapshot_xmax(txid_current_snapshot())")
+            return number, time.monotonic()
+
         try:
-            rates[is_sampled] = transactions_per_second(uri)
+            time.sleep(PHASE_SECONDS)
+            before = member.used()
+            for phase in range(2 * PAIRS):
+                is_sampled = phase % 4 in (0, 3)
+                for sampler in member.samplers:
+                    (sampler.resume if is_sampled else sampler.suspend)()
+                first, began = position()
+                time.sleep(PHASE_SECONDS)
+                last, ended = position()
+                done[is_sampled] += last - first
+                took[is_sampled] += ended - began
         finally:
+            pgbench.terminate()
             for sampler in member.samplers:
                 sampler.resume()
-    note(f"pgbench: {rates[True]:.0f} tps with the sampling, {rates[False]:.0f} without")
-    return 100 * (1 - rates[True] / rates[False]), 100 * (member.used() - before) / PGBENCH_SECONDS
+    sampled, unsampled = (done[key] / took[key] for key in (True, False))
+    note(f"pgbench: {sampled:.0f} tps with the sampling, {unsampled:.0f} without")
+    return 100 * (1 - sampled / unsampled), 100 * (member.used() - before) / took[True]
 
 
 def fill_week(file: Path) -> None:
@@ -102,7 +120,7 @@ def week_measures(file: Path, member: Member, rounds: int) -> list[Measure]:
     week = file.with_name("week.sqlite")
     fill_week(week)
     for sampler in member.samplers:
-        (own,) = (found.path for found in sampler.open_files() if found.path.endswith(".sqlite"))
+        (own,) = {found.path for found in sampler.open_files() if found.path.endswith(".sqlite")}
         with closing(sqlite3.connect(week)) as source, closing(sqlite3.connect(own)) as target:
             source.backup(target)
     argv = [PGSTEAD, "inspect", "load", file, "--since", "7d", "--format", "json"]
@@ -125,7 +143,7 @@ def measure(rounds: int = 5) -> list[Measure]:
         idle = idle_percent(member)
         uri = seconds([PGSTEAD, "dsn", file])[1].strip()
         seconds(["pgbench", "-i", "-s", "10", uri])
-        pairs = [pgbench_pair(member, uri, sampled_first=pair % 2 == 0) for pair in range(rounds)]
+        pairs = [pgbench_round(member, uri) for _ in range(rounds)]
         lost, busy = zip(*pairs, strict=True)
         return [
             Measure("sampling, idle: share of a core", (idle,), "%", 1),
