@@ -26,7 +26,7 @@ from support.production import (
     page_commands,
     reconnecting,
 )
-from support.stack import roles
+from support.stack import Stack, roles
 from support.strict_clients import unnoticed
 
 LONGEST_OUTAGE = 15.0
