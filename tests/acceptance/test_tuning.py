@@ -41,7 +41,8 @@ def test_limits_keep_the_disk_from_filling_but_take_no_slot_by_surprise(own_fold
         write(SMALL_DISK)
         said = " ".join(stack.run("up", str(stack.file), "--yes", code=None).stderr.split())
         assert "would be lost with max_slot_wal_keep_size 256MB" in said
-        assert said.partition(" debug log: ")[0].endswith("or set a higher max_slot_wal_keep_size")
+        message = said.partition(" debug log: ")[0]
+        assert message.endswith("catch up, or set a higher max_slot_wal_keep_size")
         assert ask(stack, "show max_slot_wal_keep_size") == "-1"
 
         read = "select count(*) from pg_logical_slot_get_changes('cdc', null, null)"

@@ -96,6 +96,16 @@ def test_a_start_holds_the_whole_cluster_only_without_a_leader(
 
 
 @pytest.mark.exhaustive
+def test_a_stopped_stack_has_one_problem(cluster: Stack) -> None:
+    cluster.run("stop", str(cluster.file), "--yes")
+    (problem,) = cluster.status()["problems"]
+    assert problem.startswith("the stack is stopped")
+    cluster.run("start", str(cluster.file))
+    cluster.becomes_whole()
+    assert running(cluster) == dict.fromkeys(NAMES, True)
+
+
+@pytest.mark.exhaustive
 def test_a_standalone_server_has_no_etcd_to_report_to(own_folder: Path) -> None:
     with stack_in(own_folder, "t-agent-status") as stack:
         stack.write(**server(), backup={})
