@@ -16,7 +16,7 @@ from pydantic import AfterValidator
 
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.health.facts import Facts, MachineFacts
-from pgstead.agent.health.finding import Finding, as_finding
+from pgstead.agent.health.finding import PROBLEM, Finding, as_finding
 from pgstead.agent.health.rules import findings
 from pgstead.agent.health.verdicts import STOPPED
 from pgstead.clusters import plan_checks
@@ -29,11 +29,10 @@ from pgstead.modules.backups.pgbackrest import access
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.status.facts import with_insides
 from pgstead.operations.status.members import NO_DISK
-from pgstead.operations.status.survey import limits_of
 from pgstead.sentinel import service
 from pgstead.spec import cluster as clusters
 from pgstead.spec import models
-from pgstead.spec.backup import S3, Repository
+from pgstead.spec.backup import S3, Repository, limits_by_repository
 from pgstead.spec.expansion import port_conflicts
 from pgstead.spec.parameters.known import FIXED
 from pgstead.spec.stack import Stack
@@ -189,4 +188,5 @@ def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> li
 def backups_condition(session: StackView) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
     """How the backups are, a sentence for each target and repository, and what is wrong."""
     sentences, backups, of_etcd = catalog.read_condition(session)
-    return sentences, (*findings(Facts(backups=backups), limits_of(session)), *of_etcd)
+    judged = findings(Facts(backups=backups), limits_by_repository(session.stack.backup))
+    return sentences, (*(finding for finding in judged if finding.severity is PROBLEM), *of_etcd)

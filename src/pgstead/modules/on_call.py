@@ -41,7 +41,7 @@ from pgstead.modules.postgres_server import installation as standalone
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.render import render
 from pgstead.spec import Stack
-from pgstead.spec.backup import backup_limits
+from pgstead.spec.backup import limits_by_repository
 
 _PLATFORMS = ("hosts", "libvirt", "openstack")
 """Elsewhere, pgstead itself is at hand."""
@@ -67,7 +67,6 @@ def on_call_software(
     hosts, member = host_names(stack, context, machines), machine.membership
     settings = member.settings if isinstance(member, PatroniMember) else {}
     synchronous = bool(settings.get("synchronous_mode"))
-    repositories = stack.backup.of_each_repository() if stack.backup else {}
     card = Card(
         stack.name,
         own,
@@ -79,7 +78,7 @@ def on_call_software(
         strict=synchronous and bool(settings.get("synchronous_mode_strict")),
         synchronous=synchronous,
         target=member.scope if isinstance(member, PatroniMember) else machine.name,
-        backup_limits={name: backup_limits(backup) for name, backup in repositories.items()},
+        backup_limits=limits_by_repository(stack.backup),
         hosts={
             peer.name: hosts[each.name]
             for each in machines

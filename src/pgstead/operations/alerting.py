@@ -74,11 +74,11 @@ from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.session import open_session
 from pgstead.operations.status import look
 from pgstead.operations.status.facts import with_insides
-from pgstead.operations.status.survey import limits_of
 from pgstead.platforms.base import Platform
 from pgstead.redaction import redact
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import targets
+from pgstead.spec.backup import limits_by_repository
 from pgstead.waiting import pause
 
 OFTEN, SELDOM = 5.0, 60.0
@@ -300,7 +300,7 @@ def of_conditions(
     return (
         *(
             each
-            for each in findings(facts, limits_of(view))
+            for each in findings(facts, limits_by_repository(view.stack.backup))
             if each.severity is not NOTICE and each not in quick
         ),
         *seen.expiring,

@@ -398,3 +398,9 @@ def backup_limits(settings: Backup) -> dict[str, Any]:
         "queue": settings.queue,
         "small_queue": settings.queue < Backup().queue,
     }
+
+
+def limits_by_repository(backup: Backup | None) -> dict[str, dict[str, Any]]:
+    """The `backup_limits` of each repository of a stack."""
+    repositories = backup.of_each_repository() if backup else {}
+    return {name: backup_limits(settings) for name, settings in repositories.items()}

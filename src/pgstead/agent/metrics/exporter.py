@@ -25,11 +25,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pgstead.agent.certificates.presented import validity_in
-from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.process import log_line
 from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.health.limits import SILENT_CHECKS
 from pgstead.agent.health.reports import findings_in
+from pgstead.agent.health.resources import disks_of
 from pgstead.agent.metrics.queries import (
     DONE,
     FAMILIES,
@@ -121,17 +121,10 @@ def of_row(family: Family, row: Mapping[str, Any]) -> Iterator[Sample]:
 
 def of_disks(data: str) -> Iterator[Sample]:
     """Size and free space of the file systems of the data, the WAL and the tablespaces."""
-    seen = set()
-    for folder in (data, f"{data}/pg_wal", *map(str, Path(data).glob("pg_tblspc/*"))):
-        with suppress(OSError):
-            mount = mount_of(folder)
-            if mount in seen:
-                continue
-            seen.add(mount)
-            found = os.statvfs(folder)
-            labels = {"mountpoint": mount}
-            yield Sample("pgstead_disk_size_bytes", found.f_blocks * found.f_frsize, labels)
-            yield Sample("pgstead_disk_free_bytes", found.f_bavail * found.f_frsize, labels)
+    for disk in disks_of(data):
+        labels = {"mountpoint": disk.mount}
+        yield Sample("pgstead_disk_size_bytes", disk.size, labels)
+        yield Sample("pgstead_disk_free_bytes", disk.free, labels)
 
 
 def of_findings(note: Path) -> Iterator[Sample]:

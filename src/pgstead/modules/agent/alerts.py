@@ -25,7 +25,7 @@ from pgstead.modules.base import Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import call
 from pgstead.spec import Stack
-from pgstead.spec.backup import backup_limits
+from pgstead.spec.backup import limits_by_repository
 from pgstead.spec.hosts import HostsPlatform
 
 CHECKS_TASK = "checks"
@@ -83,7 +83,7 @@ def alerts_settings(
     backups = None
     if stack.backup is not None and PROGRAM in files:
         program = [path(PROGRAM), path(PROGRAM_SETTINGS)]
-        first, *second = map(backup_limits, stack.backup.of_each_repository().values())
+        first, *second = limits_by_repository(stack.backup).values()
         backups = {"program": program, "limits": first, **({SECOND: second[0]} if second else {})}
     member = machine.membership
     other = member.other_site if isinstance(member, PatroniMember) else None

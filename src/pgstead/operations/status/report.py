@@ -51,12 +51,12 @@ from pgstead.operations.status.survey import (
     Views,
     ask_patroni,
     judged,
-    limits_of,
     survey,
     unanswered_problems,
     unchecked_problem,
 )
 from pgstead.platforms.base import HasHosts, Platform
+from pgstead.spec.backup import limits_by_repository
 
 T = TypeVar("T")
 _OUTDATED_SECONDS = 5.0
@@ -187,7 +187,8 @@ def _status(
 def _further_findings(facts: Facts, seen: Seen, session: Session) -> list[Finding]:
     """Those that a quick check does not repeat: the warnings, and what is inside the servers."""
     known = {*seen.problems, *seen.overdue}
-    return [finding for finding in findings(facts, limits_of(session)) if finding not in known]
+    limits = limits_by_repository(session.stack.backup)
+    return [finding for finding in findings(facts, limits) if finding not in known]
 
 
 def _site_links(

@@ -23,7 +23,7 @@ from pgstead.agent.health.facts import (
     has_failed,
 )
 from pgstead.agent.health.finding import BACKUPS, PROBLEM, UNCHECKED, Finding
-from pgstead.agent.health.rules import Limits, findings
+from pgstead.agent.health.rules import findings
 from pgstead.agent.postgres.work import CRASH_RECOVERY
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters import certificates, condition, services
@@ -54,7 +54,7 @@ from pgstead.operations.status.members import (
     with_recovery,
 )
 from pgstead.operations.switchover import view_of
-from pgstead.spec.backup import backup_limits
+from pgstead.spec.backup import limits_by_repository
 
 _CLUSTER_SHARE = 0.4
 """The share of the deadline for a cluster to describe itself. Its members are asked afterwards."""
@@ -121,21 +121,14 @@ def judged(seen: Seen, view: StackView) -> Seen:
     facts = replace(
         seen.facts, machines=tuple(machine_facts(*machine, view.file) for machine in machines)
     )
-    problems = [
-        finding for finding in findings(facts, limits_of(view)) if finding.severity is PROBLEM
-    ]
+    judgement = findings(facts, limits_by_repository(view.stack.backup))
+    problems = [finding for finding in judgement if finding.severity is PROBLEM]
     return replace(
         seen,
         facts=facts,
         problems=tuple(problem for problem in problems if problem.check != BACKUPS),
         overdue=tuple(problem for problem in problems if problem.check == BACKUPS),
     )
-
-
-def limits_of(view: StackView) -> Limits:
-    backup = view.stack.backup
-    repositories = backup.of_each_repository() if backup else {}
-    return {name: backup_limits(settings) for name, settings in repositories.items()}
 
 
 def unanswered_problems(parts: Mapping[str, Question[Any] | None]) -> tuple[Finding, ...]:
