@@ -43,6 +43,7 @@ class World:
     off: set[int] = field(default_factory=set)
     cut: set[int] = field(default_factory=set)
     no_etcd: set[int] = field(default_factory=set)
+    no_postgres: set[int] = field(default_factory=set)
     no_agent: set[int] = field(default_factory=set)
     no_webhook: set[int] = field(default_factory=set)
     shut_out: set[int] = field(default_factory=set)
@@ -83,6 +84,7 @@ class World:
             leads = self.stored["leader"].value == f"m{number}" and number not in self.cut
             role, seen_etcd = "primary" if leads else "replica", self.seen_etcd.get(number, 0)
             patroni = PatroniAnswer("running", role, streams=not leads, seen_etcd=seen_etcd)
+            patroni = PatroniAnswer("stopped") if number in self.no_postgres else patroni
             etcd = NO_ANSWER if number in self.no_etcd else EtcdAnswer(self.has_quorum(number))
             for name, kind, answer in (("db", "patroni", patroni), ("etcd", "etcd", etcd)):
                 machine = MachineFacts(f"{name}-{number}", kind, answer, host=host)
@@ -228,6 +230,77 @@ def test_a_lost_host_that_has_a_name_is_one_problem_and_ends_no_earlier_one(
     world.off, world.no_etcd = set(), set()
     world.run(300)
     assert world.news() == [f"over db-{host}", f"over etcd-{host}"]
+
+
+@pytest.mark.parametrize("host", [2, 3])
+def test_the_loss_of_a_host_is_news_although_its_member_was_down_before(
+    world: World, host: int
+) -> None:
+    world.has_hosts, world.no_postgres = True, {host}
+    world.run(100)
+    assert world.news() == [f"problem db-{host}"]
+    world.off = {host}
+    world.run(100)
+    assert f"host h{host} does not answer" in world.sent[0][1].text
+    assert world.news() == [f"problem etcd-{host}"], "a receiver drops a key that it tracks"
+    world.agents = {}  # they start again, from their notes
+    world.run(200)
+    assert world.news() == []
+    world.off = set()
+    world.run(200)
+    assert world.news() == [f"over etcd-{host}"]
+    world.no_postgres = set()
+    world.run(200)
+    assert world.news() == [f"over db-{host}"]
+
+
+def test_a_lost_host_keeps_its_key_and_is_news_again_after_it_was_back(world: World) -> None:
+    world.has_hosts, world.off = True, {3}
+    world.run(100)
+    world.agents = {}
+    world.run(200)
+    assert world.news() == ["problem db-3"]
+    world.off, world.no_postgres = set(), {3}
+    world.run(200)
+    assert world.news() == []
+    world.off = {3}
+    world.run(100)
+    assert world.news() == ["problem etcd-3"]
+
+
+@pytest.mark.parametrize(("held", "news"), [("db-3", ["problem db-3"]), ("db-3 etcd-3", [])])
+def test_work_excuses_a_lost_host_only_if_it_holds_all_its_machines(
+    world: World, held: str, news: list[str]
+) -> None:
+    world.put(f"{keys.HELD_KEYS}1", held)
+    world.has_hosts, world.off = True, {3}
+    world.run(100)
+    assert world.news() == news
+
+
+@pytest.mark.parametrize("meanwhile", ["a problem", "maintenance"])
+def test_a_warning_that_cannot_be_judged_is_not_over(world: World, meanwhile: str) -> None:
+    world.reports[2] = {"failover": {"ready": False, "reason": "no nft"}}
+    world.run(100)
+    assert world.news() == ["problem fast_failover"]
+    world.no_postgres = {3}
+    if meanwhile == "maintenance":
+        world.put(keys.MAINTENANCE_KEY, {"machines": ["db-3"], "at": world.now})
+    world.run(200)
+    assert "over fast_failover" not in world.news()
+    world.no_postgres, world.reports = set(), {}
+    world.stored.pop(keys.MAINTENANCE_KEY, None)
+    world.run(200)
+    assert "over fast_failover" in world.news()
+
+
+def test_a_first_backup_has_ten_minutes(world: World) -> None:
+    subject = "shop backups none-yet"
+    world.found["leading"] = {"problems": {subject: "none yet"}, "warnings": [subject]}
+    world.run(500)
+    assert world.news() == []
+    world.run(150)
+    assert world.news() == [f"problem {subject}"]
 
 
 def test_problems_are_noted_without_a_recipient(world: World) -> None:

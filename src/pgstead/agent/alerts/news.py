@@ -14,12 +14,16 @@ from enum import Enum
 from typing import Any
 from urllib.parse import quote
 
+from pgstead.agent.common.user_data import IS_WHOLE
 from pgstead.agent.daemon.keys import TIMELINE_TASK
 from pgstead.agent.health.finding import (
+    DOWN,
     LEADERLESS,
+    NO_BACKUP,
     NO_QUORUM,
     SUCCESSION,
     WARNING,
+    Finding,
     as_finding,
 )
 from pgstead.agent.health.limits import A_DAY
@@ -64,7 +68,8 @@ class Known:
 
     `text` is as it was seen last, and `said` as somebody was told. `due` means that it lasted long
     enough for that, `told` is when it last happened, and `gone` since when it is not seen any more;
-    0 stands for never. A `warning` that becomes a problem is told again.
+    0 stands for never. A `warning` that becomes a problem is told again. A `shared` one has taken
+    several machines down.
     """
 
     text: str
@@ -74,6 +79,7 @@ class Known:
     told: float = 0.0
     gone: float = 0.0
     warning: bool = False
+    shared: bool = False
 
 
 Remembered = Mapping[str, Known]
@@ -143,6 +149,9 @@ def remembered(
     `excused` gives the moment until which a subject's problem was to be expected.
     """
     seen = {problem.subject: problem for problem in map(as_finding, problems)}
+    if IS_WHOLE:
+        placed = (_placed(problem, memory) for problem in seen.values())
+        seen = {problem.subject: problem for problem in placed}
     covered = {subject for problem in seen.values() for subject in problem.covers}
     found = dict(memory)
     for subject, problem in seen.items():
@@ -150,10 +159,18 @@ def remembered(
         # Receivers know an alert by its severity too, so one that was told is never lowered.
         warning = problem.severity is WARNING and (known.warning or not known.told)
         told = 0.0 if known.warning and not warning else known.told
-        counts = max(known.since, excused(subject)) if excused else known.since
+        others = problem.covers if problem.check == DOWN else ()
+        counts = max(known.since, min(map(excused, (subject, *others))) if excused else 0.0)
+        counts = now if subject.endswith(NO_BACKUP) else counts  # the first one is under way
         lasts = now - counts >= _alert_delay(subject) or now - known.since >= LONGEST_DELAY
         found[subject] = Known(
-            str(problem), known.since, known.said, known.due or lasts, told, 0.0, warning
+            str(problem),
+            known.since,
+            known.said,
+            known.due or lasts,
+            told,
+            warning=warning,
+            shared=bool(others),
         )
     for subject, known in memory.items():
         if subject in seen or known.gone or _is_hidden(subject, seen):
@@ -163,6 +180,20 @@ def remembered(
         elif subject not in covered and not _is_hidden(subject, covered):
             found[subject] = replace(known, gone=now)
     return found
+
+
+def _placed(problem: Finding, memory: Remembered) -> Finding:
+    """A lost host has the subject of its first machine that had no problem of its own before.
+
+    Under a key that a receiver already tracks, it would be taken for the same alert.
+    """
+    if problem.check != DOWN or not problem.covers:
+        return problem
+    names = (problem.subject, *problem.covers)
+    kept = (name for name in names if name in memory and memory[name].shared)
+    free = (name for name in names if name not in memory or not memory[name].due)
+    name = next(kept, None) or next(free, problem.subject)
+    return problem.but(machine=name, covers=tuple(other for other in names if other != name))
 
 
 def _is_hidden(subject: str, seen: Iterable[str]) -> bool:

@@ -54,6 +54,9 @@ EACH_CLUSTER = "{cluster}"
 _MERGED_FOR = 2 * A_DAY
 """Seconds for which another sender's notes count. A problem that lasts is told again daily."""
 
+_FLAGS = {"warning": "warnings", "shared": "shared"}
+"""The fields of a known problem that are stored beside it, as lists of subjects."""
+
 
 @dataclass(frozen=True)
 class Notes:
@@ -89,11 +92,11 @@ class Notes:
         try:
             said = json.loads(text)
             for name in ("known", "resolved"):
-                warnings = said.get(f"{name} warnings", ())
-                said[name] = {
-                    subject: Known(**known, warning=subject in warnings)
-                    for subject, known in said.get(name, {}).items()
-                }
+                problems = said.get(name, {}).items()
+                for flag, listed in _FLAGS.items():
+                    for subject, known in problems:
+                        known[flag] = subject in said.get(f"{name} {listed}", ())
+                said[name] = {subject: Known(**known) for subject, known in problems}
             return cls(**{one.name: said[one.name] for one in fields(cls) if one.name in said})
         except (ValueError, KeyError, TypeError, AttributeError):
             return cls()
@@ -104,7 +107,8 @@ class Notes:
         notes = asdict(self)
         for name in ("known", "resolved"):
             problems = notes[name].items()
-            notes[f"{name} warnings"] = [key for key, known in problems if known.pop("warning")]
+            for flag, listed in _FLAGS.items():
+                notes[f"{name} {listed}"] = [key for key, known in problems if known.pop(flag)]
         return json.dumps(notes) + "\n"
 
     @property

@@ -78,7 +78,7 @@ from pgstead.agent.health.problems import (
     rollback_problem,
 )
 from pgstead.agent.health.reports import agent_report, findings_in
-from pgstead.agent.health.rules import findings
+from pgstead.agent.health.rules import FAST_FAILOVER, findings
 from pgstead.agent.health.verdicts import verdict
 from pgstead.agent.timeline.problems import record_problem
 
@@ -442,10 +442,10 @@ class ClusterAlerts(_AgentAlerts):
                 machine = replace(machine, agent=agent_report(tasks, takeover_problems(tasks)))
             machines.append(machine)
         away = {machine.name for machine in machines if machine.rests or not machine.answers}
-        # What was told of a machine before its maintenance is not over.
+        # What was told is not over while the rules leave it out, as during maintenance.
         told = {
             name
-            for name in resting
+            for name in (*resting, FAST_FAILOVER)
             if name in self.teller.notes.known and self.teller.notes.known[name].told
         }
         others = (

@@ -23,6 +23,7 @@ DOWN, CRASH, START, DISK, MEMORY = "down", "crash", "start", "disk", "memory"
 AGENT_CHECK, TAKEOVER, BACKUPS, LOST = "agent", "takeover", "backups", "lost"
 PASSWORD, UNCHECKED, STACK_STOPPED = "password", "unchecked", "stopped"
 LEADERLESS, NO_QUORUM, SUCCESSION = "leader", "quorum", "succession"
+NO_BACKUP = "none-yet"
 
 _IN_SERVER = "checks"
 """Follows the machine's name in the subject of a finding inside its server."""

@@ -42,8 +42,8 @@ from pgstead.agent.health.problems import Memory, disk_warnings, etcd_space_find
 from pgstead.agent.health.verdicts import STOPPED, verdict
 
 Limits = Mapping[str, Mapping[str, Any]]
-"""The limits that a stack file sets: those of `spec.backup.backup_limits`, by repository. All
-others are in `limits.py`."""
+"""The limits that a stack file sets: those of `spec.backup.limits_by_repository`. All others are in
+`limits.py`."""
 
 WHOLE = "the stack"
 """The subject of the problem that all machines are stopped."""
@@ -68,10 +68,11 @@ def findings(facts: Facts, limits: Limits | None = None) -> list[Finding]:
         own += _insides(working, facts.file)
         for backups in facts.backups:
             own += backup_findings(backups, (limits or {})[backups.repository or FIRST], facts.at)
-    is_well = all(finding.severity is not PROBLEM for finding in own)
-    if is_well and not any(cluster.follows for cluster in facts.clusters):
-        own += _fast_failover(facts.machines)
     subjects = {finding.subject for finding in own}
+    if len(working) == len(facts.machines) and all(each.severity is not PROBLEM for each in own):
+        subjects.add(FAST_FAILOVER)  # otherwise it cannot be judged, and an earlier report stands
+        if not any(cluster.follows for cluster in facts.clusters):
+            own += _fast_failover(working)
     for report in facts.reported:
         if report.finding.subject not in subjects:
             subjects.add(report.finding.subject)
@@ -187,6 +188,6 @@ def _fast_failover(machines: Sequence[MachineFacts]) -> Iterator[Finding]:
     for machine in machines:
         if isinstance(machine.agent, AgentReport) and machine.agent.unready:
             reasons.setdefault(machine.agent.unready, []).append(machine.name)
-    if reasons and not any(machine.rests for machine in machines):
+    if reasons:
         why = "; ".join(f"{', '.join(names)}: {reason}" for reason, names in reasons.items())
         yield Finding(f"fast failover is not ready: {why}", FAST_FAILOVER, severity=WARNING)
