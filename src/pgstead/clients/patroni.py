@@ -126,7 +126,8 @@ class NodeStatus:
 
     A standby `streams` while it receives WAL, and `position` is how much it has, in bytes.
     `failsafe` is whether failsafe mode is active; `eligible` whether it may ever lead, and
-    `priority` its `failover_priority`. A leader's commits are `confirmed_by` these clients.
+    `priority` its `failover_priority`. A leader's commits are `confirmed_by` these clients, and it
+    sends WAL to its `standbys`.
     """
 
     state: str
@@ -145,6 +146,7 @@ class NodeStatus:
     priority: int = 1
     confirmed_by: tuple[str, ...] = ()
     watchdog_failed: bool = False
+    standbys: tuple[str, ...] = ()
 
     @property
     def failed(self) -> bool:
@@ -176,6 +178,7 @@ class NodeStatus:
                 if one.get("sync_state") in ("sync", "quorum") and one.get("state") == "streaming"
             ),
             bool(said.get("watchdog_failed")),
+            tuple(str(stream.get("application_name")) for stream in said.get("replication") or ()),
         )
 
 

@@ -50,6 +50,23 @@ def test_the_command_shows_the_cluster_and_runs_its_tools(lab: Lab, stack: Stack
     assert "has no backups" in host.ssh(COMMAND, "pgbackrest", "info", code=2).stderr
 
 
+def test_a_standby_that_only_believes_that_it_streams_is_named(lab: Lab, stack: Stack) -> None:
+    """Its receiver is frozen, and so does not notice that the leader has dropped it."""
+    standby = next(name for name, role in stack.roles().items() if role != "leader")
+    host, leaders = host_of(lab, stack, standby), host_of(lab, stack, stack.leader())
+    receiver = host.run(COMMAND, "psql", "-XAtc", "SELECT pid FROM pg_stat_wal_receiver").stdout
+    drop = "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_replication WHERE application_name"
+    problem = f"{standby}: it says that it streams, but the leader does not send it any WAL"
+    host.run("sh", "-c", f"kill -STOP {int(receiver)}")
+    try:
+        leaders.run(COMMAND, "psql", "-XAtc", f"{drop} = '{standby}'")
+        assert problem in host.ssh(COMMAND, code=1).stdout
+        assert problem in stack.status(code=1)["problems"]
+    finally:
+        host.run("sh", "-c", f"kill -CONT {int(receiver)}")
+    stack.becomes_whole(120)
+
+
 @pytest.mark.exhaustive
 def test_patroni_does_not_repeat_that_nothing_happens(lab: Lab) -> None:
     """After a round with other messages, Patroni writes the line twice (`PatroniLogger.run`)."""

@@ -176,6 +176,10 @@ def test_members_show_their_roles_and_lag(cards: dict[str, Card]) -> None:
             [leader(BOTH[0]), STANDBY, STANDBY | {"replication_state": None}],
             "postgres-3: running (it does not stream)",
         ),
+        (
+            [leader(BOTH[0]), STANDBY, STANDBY | {"patroni": {"name": "postgres-3"}}],
+            "postgres-3: it says that it streams, but the leader does not send it any WAL",
+        ),
         ([leader(*BOTH) | {"pause": True}, STANDBY, STANDBY], "Patroni is paused"),
     ],
 )
@@ -203,6 +207,7 @@ def stanza(age: float, *, damaged: bool = False) -> Stanza:
         ({"dropped": True}, "hole", False),
         ({"schedule_idle": A_DAY}, "schedule", False),
         ({"backup_idle": A_DAY}, "stalled", False),
+        ({"stanza": None}, "none-yet", True),
         ({"stanza": stanza(90 * A_DAY)}, "late", True),
         ({"stanza": stanza(60, damaged=True)}, "damaged", True),
         ({"check": {"ok": True, "at": 1, "said": ""}}, "unchecked", True),

@@ -27,7 +27,7 @@ from pgstead.agent.health.facts import (
     Reported,
     Unknown,
 )
-from pgstead.agent.health.finding import WARNING, Finding
+from pgstead.agent.health.finding import PROBLEM, WARNING, Finding
 from pgstead.agent.health.limits import A_DAY, USUAL_BACKUPS
 from pgstead.agent.health.problems import NO_STANDBY, Disk
 from pgstead.agent.health.records import joined_facts, recorded, replayed
@@ -186,6 +186,39 @@ def test_machines_in_maintenance_and_a_stopped_stack() -> None:
 def test_backups_are_judged_at_the_time_of_the_facts() -> None:
     later = judge(replace(HEALTHY, at=HEALTHY.at + 90 * A_DAY))
     assert list(later) == ["shop backups late", "shop backups unchecked"]
+
+
+@pytest.mark.parametrize(
+    ("state", "changes", "subjects"),
+    [
+        ({}, {}, {"shop backups none-yet": WARNING}),
+        ({"failed": "no space"}, {}, {"shop backups failed": PROBLEM}),
+        ({}, {"error": "no route"}, {"shop backups": PROBLEM}),
+        ({}, {"follows": True}, {}),
+    ],
+)
+def test_the_lack_of_any_backup_is_a_warning_unless_its_cause_is_known(
+    state: dict[str, Any], changes: dict[str, Any], subjects: dict[str, Any]
+) -> None:
+    (backups,) = HEALTHY.backups
+    assert not isinstance(backups.state, Unknown)
+    empty = replace(backups, state={**backups.state, "taken": (), **state}, **changes)
+    judged = judge(replace(HEALTHY, backups=(empty,)))
+    assert {subject: finding.severity for subject, finding in judged.items()} == subjects
+
+
+@pytest.mark.parametrize(
+    ("served", "subjects"),
+    [(("m1", "m3"), []), (("m1", "m3$member"), []), (("m1", "pg_basebackup"), ["postgres-3"])],
+)
+def test_a_standby_streams_only_if_the_leader_agrees(
+    served: tuple[str, ...], subjects: list[str]
+) -> None:
+    facts = changed(HEALTHY, LEADER, answer=PatroniAnswer("running", "primary", standbys=served))
+    for name in STANDBYS:
+        answer = PatroniAnswer("running", "replica", streams=True, name=f"m{name[-1]}")
+        facts = changed(facts, name, answer=answer)
+    assert list(judge(facts)) == subjects
 
 
 def test_a_slot_that_no_standby_has_is_a_warning() -> None:

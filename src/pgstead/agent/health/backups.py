@@ -13,7 +13,7 @@ from typing import Any
 from pgstead.agent.backups.repository_names import SECOND, backups_title
 from pgstead.agent.common.units import format_size
 from pgstead.agent.health.facts import BackupFacts, Unknown
-from pgstead.agent.health.finding import BACKUPS, Finding
+from pgstead.agent.health.finding import BACKUPS, NO_BACKUP, WARNING, Finding
 from pgstead.agent.health.limits import (
     A_DAY,
     LATE_WAL,
@@ -39,6 +39,11 @@ def backup_findings(backups: BackupFacts, limits: Mapping[str, Any], now: float)
             backup_finding(target, repository, f"{name}: {text}", what)
             for what, text in backup_problems(state, limits, follows=backups.follows, now=now)
         )
+        if not (problems or state["taken"] or backups.follows):
+            text = f"{name}: there is none yet, so nothing can be restored"
+            problems.append(
+                backup_finding(target, repository, text, NO_BACKUP).but(severity=WARNING)
+            )
     return problems
 
 

@@ -20,7 +20,7 @@ from pgstead.agent.health.facts import (
     Unknown,
     has_failed,
 )
-from pgstead.agent.health.finding import LEADERLESS, NO_QUORUM, SUCCESSION, Finding
+from pgstead.agent.health.finding import DOWN, LEADERLESS, NO_QUORUM, SUCCESSION, Finding
 from pgstead.agent.health.problems import (
     IS_PAUSED,
     NO_LEADER,
@@ -30,6 +30,7 @@ from pgstead.agent.health.problems import (
     uncopied_slots,
 )
 from pgstead.agent.health.verdicts import NO_STREAM, NO_WRITES, WITHOUT_ETCD, verdict
+from pgstead.agent.postgres.standby_settings import ALIAS
 
 
 def cluster_findings(facts: Facts) -> Iterator[Finding]:
@@ -51,6 +52,7 @@ def cluster_findings(facts: Facts) -> Iterator[Finding]:
             )
         if IS_WHOLE:
             own = [_of(cluster.name, finding) for finding in own] if facts.clusters[1:] else own
+            own += _detached(members)
         yield from own
 
 
@@ -122,6 +124,20 @@ def _of_cluster(
             yield Finding(text, "source", cluster=cluster.name)
     yield from (lost_slot(cluster.name, *slot) for slot in cluster.lost_slots.items())
     yield from uncopied_slots(cluster.uncopied_slots, facts.file)
+
+
+def _detached(members: Sequence[MachineFacts]) -> Iterator[Finding]:
+    """A standby goes on saying that it streams until its connection times out."""
+    answers = _answers(members)
+    if sum(answer.leads for answer in answers.values()) != 1:
+        return
+    served = {name.removesuffix(ALIAS) for own in answers.values() for name in own.standbys}
+    for member in members:
+        own = member.patroni
+        if own.streams and own.name not in {"", *served} and not own.leads:
+            if verdict(member).healthy and not member.rests:
+                text = "it says that it streams, but the leader does not send it any WAL"
+                yield Finding(text, DOWN, key="").on(member.name)
 
 
 def quorum_findings(facts: Facts) -> Iterator[Finding]:

@@ -40,7 +40,8 @@ def has_failed(fact: object) -> bool:
 class PatroniAnswer:
     """What a member says of itself. While PostgreSQL does not run, `role` is only remembered.
 
-    It has last `seen_etcd` by its own clock.
+    It has last `seen_etcd` by its own clock. It sends WAL to the `standbys`, which have the `name`
+    that Patroni gives them.
     """
 
     state: str
@@ -48,6 +49,8 @@ class PatroniAnswer:
     streams: bool = False
     watchdog_failed: bool = False
     seen_etcd: int = 0
+    name: str = ""
+    standbys: tuple[str, ...] = ()
 
     @property
     def leads(self) -> bool:
@@ -62,6 +65,8 @@ def patroni_answer(page: Mapping[str, Any]) -> PatroniAnswer:
         page.get("replication_state") == "streaming",
         bool(page.get("watchdog_failed")),
         page.get("dcs_last_seen", 0),
+        page.get("patroni", {}).get("name", ""),
+        tuple(stream["application_name"] for stream in page.get("replication", ())),
     )
 
 

@@ -127,7 +127,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     )
     if listed is None:
         own = status_of(member)
-        answer = _patroni_answer(own) if own else NO_ANSWER
+        answer = _patroni_answer(member, own) if own else NO_ANSWER
         facts = MachineFacts(machine.name, answer=answer, listing=Unknown("etcd does not list it"))
         row = _row(facts, own.role if own else "patroni", address)
         return replace(row, never_leads=member.never_leads)
@@ -138,7 +138,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     waits = listed.role == "leader" and listed.serves and not api(member).leads()
     facts = MachineFacts(machine.name, listing=Listing(listed.state, listed.serves, waits))
     if listed.serves and not waits:
-        facts = replace(facts, answer=_patroni_answer(status_of(member)))
+        facts = replace(facts, answer=_patroni_answer(member, status_of(member)))
     return replace(
         _row(facts, listed.role.replace("_", " "), address),
         lag=listed.lag,
@@ -148,10 +148,17 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     )
 
 
-def _patroni_answer(own: NodeStatus | None) -> PatroniAnswer:
+def _patroni_answer(member: PatroniMember, own: NodeStatus | None) -> PatroniAnswer:
     if own is None:
         return PatroniAnswer("unknown")
-    return PatroniAnswer(own.state, own.role, own.streams, own.watchdog_failed)
+    return PatroniAnswer(
+        own.state,
+        own.role,
+        own.streams,
+        own.watchdog_failed,
+        name=member.name,
+        standbys=own.standbys,
+    )
 
 
 def _balancer(
