@@ -13,6 +13,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -88,6 +89,7 @@ def _become(program: Callable[[], object], beginning: Beginning) -> None:
     sys.stdin = open(0, closefd=False)  # noqa: SIM115 - the command's, to its end
     os.environ.clear()
     os.environ.update(beginning.environment)
+    time.tzset()
     os.chdir(beginning.folder)
     sys.argv = ["pgstead", *beginning.words]
     program()

@@ -84,13 +84,18 @@ def history(
 
 
 def _show_timeline(entries: Sequence[Entry], console: Console) -> None:
-    """An entry is one line, so that `grep` finds all of it."""
+    """An entry is one line, so that `grep` finds all of it.
+
+    Its time is this computer's, which other commands assume if it is pasted without its zone.
+    """
     from rich.text import Text  # noqa: PLC0415 - start-up time
 
-    console.print(Text(f"{'when (UTC)':19}  {'kind':8}  what happened", style="dim"))
-    for entry in entries:
+    times = [f"{entry.at.astimezone():%Y-%m-%d %H:%M:%S %Z}" for entry in entries]
+    width = max(map(len, times))
+    console.print(Text(f"{'when':{width}}  {'kind':8}  what happened", style="dim"))
+    for at, entry in zip(times, entries, strict=True):
         style = "bold" if entry.kind == "leader" else STYLES.get(entry.outcome, "")
-        when = f"{entry.at:%Y-%m-%d %H:%M:%S}  "
+        when = f"{at:{width}}  "
         console.print(
             Text.assemble(when, (f"{entry.kind:8}", style), "  ", entry.text), soft_wrap=True
         )

@@ -52,6 +52,20 @@ def test_the_json_of_earlier_releases_stays_and_the_timeline_has_its_fields(stac
     assert "not a valid time" in stack.run("history", file, "--until=soon!", code=2).stderr
 
 
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "Asia/Kolkata", "America/Sao_Paulo"])
+def test_a_listed_time_can_be_pasted_into_another_command(stack: Stack, zone: str) -> None:
+    """With or without its zone. `inspect --at` reads a time as `--since` does."""
+    stack.environment["TZ"] = zone
+    file = str(stack.file)
+    (up,) = stack.json("history", file, "--all")
+    assert up["at"].endswith("+00:00")
+    day, clock, listed_zone = stack.run("history", file).stdout.splitlines()[1].split()[:3]
+    assert listed_zone in ("CET", "CEST", "IST", "-03")
+    for pasted in (f"{day} {clock}", f"{day} {clock} {listed_zone}"):
+        assert stack.json("history", file, "--since", pasted) == [up]
+        assert stack.json("history", file, "--until", pasted) == []
+
+
 def test_a_rotation_is_called_that(stack: Stack) -> None:
     with editing(stack) as document:
         document["passwords"] = {"superuser": {"generation": 2}}
