@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pgstead.agent.activity.literals import LONGEST_STATEMENT, without_literals
+from pgstead.agent.activity.literals import LONGEST_STATEMENT, whole_texts, without_literals
 
 SECRET = "§"
 """Only literals and comments have it, and only numbers have a 7."""
@@ -53,7 +53,9 @@ def statements(draw: st.DrawFn) -> str:
 @given(statements())
 def test_no_literal_survives_wherever_the_server_cuts_the_text(statement: str) -> None:
     for length in range(len(statement) + 1):
-        assert not {SECRET, "7"} & set(without_literals(statement[:length])), statement[:length]
+        for is_cut in (False, True):
+            text = without_literals(statement[:length], is_cut=is_cut)
+            assert not {SECRET, "7"} & set(text), statement[:length]
 
 
 @pytest.mark.parametrize(
@@ -90,6 +92,27 @@ def test_a_sample_and_the_totals_give_the_same_text() -> None:
     sampled = "UPDATE a SET b = b + -4711 WHERE c IN (1, -2, 3) AND d = false;"
     counted = "UPDATE a SET b = b + $1 WHERE c IN ($2, $3) AND d = $4"
     assert without_literals(sampled) == without_literals(counted)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "select a from t where b in (1, -2, 3.5e-1, 4) and c = true order by d",
+        "insert into t values (1, 'a'), (2, E'b\\n'), (-3, U&'c') returning id",
+        'update "My Table" set "a b" = $x$ text $x$ /* why */ where t.c >= $1 -- who\n and d',
+    ],
+)
+def test_a_statement_is_recognized_wherever_the_server_cuts_it(statement: str) -> None:
+    whole = without_literals(statement)
+    for length in range(len("select a"), len(statement) + 1):
+        cut = without_literals(statement[:length], is_cut=True)
+        assert whole_texts([cut, whole, "commit"]) == {cut: whole}, statement[:length]
+
+
+def test_a_text_stays_alone_if_it_is_whole_or_could_be_one_of_several() -> None:
+    assert whole_texts(["select a", "select a, b", "select ?, ...", "select ?, ... from t"]) == {}
+    assert whole_texts(["select ? ...", "select ? from a", "select ? from b"]) == {}
+    assert whole_texts([without_literals("/* a long", is_cut=True), "commit"]) == {}
 
 
 def test_a_long_statement_is_cut() -> None:

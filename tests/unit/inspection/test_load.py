@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from pgstead.agent.activity.periods import HOUR, MINUTE, SLOT, Blocking, Period, joined_key
+from pgstead.agent.activity.periods import HOUR, MINUTE, SLOT, Blocking, Period, Usage, joined_key
 from pgstead.agent.activity.sessions import head_of_queue
 from pgstead.agent.activity.store import WEEK, Store
 from pgstead.agent.activity.totals import Totals, added_totals
@@ -89,6 +89,19 @@ def test_a_wait_that_slows_many_statements_a_little_is_a_peak(tmp_path: Path) ->
             store.add(start - start % MINUTE, slot_of(start, sessions))
     (peak,) = load_of(Span(START, START + 5 * MINUTE), db=tmp_path / "db").peaks
     assert (peak.wait, peak.sessions) == ("IO:DataFileRead", 4)
+
+
+def test_a_statement_that_the_server_has_cut_is_listed_once(tmp_path: Path) -> None:
+    whole = "select a from t where b in (?, ...) order by c"
+    cuts = {"a": "select a from t where b in (? ...", "b": f"{whole[:-5]} ..."}
+    for machine, cut in cuts.items():
+        with closing(Store(str(tmp_path / machine), writes=True)) as store:
+            store.add(START, slot_of(START, {(cut, "CPU"): 3}))
+            if machine == "a":
+                store.add(START, Period(statements={whole: Usage(calls=2, microseconds=10**6)}))
+    (listed,) = load_of(Span(START, START + MINUTE), a=tmp_path / "a", b=tmp_path / "b").statements
+    assert (listed.statement, listed.seconds, listed.calls) == (whole, 6, 2)
+    assert listed.machines == ("a", "b")
 
 
 def test_a_steady_load_has_no_peak(files: dict[str, Path]) -> None:

@@ -7,25 +7,33 @@ the rest of the text is dropped.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 LONGEST_STATEMENT = 500
 """Characters that are kept."""
 
+LONGEST_QUERY = 4096
+"""Characters that are read from the server."""
+
+_CUT = " ..."
+"""Ends a text whose rest is unknown. The dots of a shortened list follow a comma."""
+
 _LETTER = r"A-Za-z_\x80-\U0010ffff"
 _TAG_LETTER = r"A-Za-z_\x80-\ufffc"
 """U+FFFD stands for any invalid byte, so two tags with it may only seem to be the same."""
+
+_PREFIX = r"(?:[bBeEnNxX]|[uU]&)"
 
 _TOKEN = re.compile(
     rf"""
       (?P<space> [ \t\n\r\f\v]+ | --[^\n\r]* )
     | (?P<comment> /\* )
     | (?P<literal>
-          (?:[bBeEnNxX]|[uU]&)? ' (?:[^'\\]|''|\\[^'])* '(?!')
+          {_PREFIX}? ' (?:[^'\\]|''|\\[^'])* '(?!')
         | (?P<tag> \$ (?:[{_TAG_LETTER}][{_TAG_LETTER}0-9]*)? \$ ) .*? (?P=tag)
         | [$.]?[0-9] (?:[eE][-+][0-9]|[{_LETTER}0-9.])* (?![{_LETTER}0-9.$])
         | (?ai:true|false) (?![{_LETTER}0-9$]) )
-    | (?P<kept> [{_LETTER}][{_LETTER}0-9$]* | "[^"]*" | [^'"$0-9] )
+    | (?! {_PREFIX}' ) (?P<kept> [{_LETTER}][{_LETTER}0-9$]* | "[^"]*" | [^'"$0-9] )
     """,
     re.VERBOSE | re.DOTALL,
 )
@@ -46,9 +54,10 @@ _BARE_VALUE = re.compile(
 _SIGN = re.compile(r"([-+*/<>=(,\[] ?)-\?")
 _LIST = re.compile(r"\?(?: ?, ?\?)+")
 _ROWS = re.compile(r"(\([?,. ]+\))(?: ?, ?\([?,. ]+\))+")
+_LAST_WORD = re.compile(r"\b\w+&?$")
 
 
-def without_literals(statement: str) -> str:
+def without_literals(statement: str, *, is_cut: bool = False) -> str:
     """The statement on one line, with `?` for each literal and parameter, and with short lists.
 
     So its text in pg_stat_activity gives the same result as that in pg_stat_statements.
@@ -57,7 +66,37 @@ def without_literals(statement: str) -> str:
     text = _BARE_VALUE.sub(r"\1 ?", text)
     text = _ROWS.sub(r"\1, ...", _LIST.sub("?, ...", _SIGN.sub(r"\1?", text)))
     text = text.rstrip("; ")
+    if is_cut:
+        text = _certain_part(text) + _CUT
     return f"{text[:LONGEST_STATEMENT]}..." if text[LONGEST_STATEMENT:] else text
+
+
+def _certain_part(text: str) -> str:
+    """What the whole statement's text begins with too, wherever in a word or a list it was cut."""
+    text = _LAST_WORD.sub("", text)
+    end = len(text.rstrip("?,.()-/& "))
+    return text[: text.find("?", end) + 1 or end]
+
+
+def whole_texts(texts: Iterable[str]) -> dict[str, str]:
+    """For each text that was cut, the other one that continues it, if there is exactly one.
+
+    pg_stat_activity has only a statement's first bytes, while pg_stat_statements has all of it.
+    """
+    wholes: dict[str, str] = {}
+    kept: list[str] = []
+    for text in sorted(texts, key=lambda text: (_was_cut(text), -len(text), text)):
+        beginning = text.removesuffix(_CUT) if _was_cut(text) else ""
+        longer = [other for other in kept if other.startswith(beginning)] if beginning else []
+        if len(longer) == 1:
+            wholes[text] = longer[0]
+        else:
+            kept.append(text)
+    return wholes
+
+
+def _was_cut(text: str) -> bool:
+    return text.endswith(_CUT) and not text.endswith(f",{_CUT}")
 
 
 def _tokens(statement: str) -> Iterator[str]:
@@ -65,7 +104,7 @@ def _tokens(statement: str) -> Iterator[str]:
     while position < len(statement):
         token = _TOKEN.match(statement, position)
         if token is None:
-            yield "? ..."
+            yield _CUT if statement[position] == '"' else f"?{_CUT}"
             return
         position = token.end()
         if token["comment"]:

@@ -6,7 +6,7 @@ from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from pgstead.agent.activity.literals import without_literals
+from pgstead.agent.activity.literals import LONGEST_QUERY, without_literals
 from pgstead.agent.activity.periods import (
     LOCK,
     ON_CPU,
@@ -36,10 +36,13 @@ briefly locks the server's whole lock table."""
 _LEFT_FREE = 2
 """A new session of the sampler leaves so many connections, for Patroni or a person."""
 
+_LONGEST_CHARACTER = 4
+"""Bytes. The server cuts a statement between two characters, and keeps a byte for its end."""
+
 _COLUMNS = f"""
 pid, coalesce(wait_event_type || ':' || wait_event, '{ON_CPU}'), coalesce(state, backend_type),
 datname, usename, coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend')),
-left(query, 4096)
+left(query, {LONGEST_QUERY}), octet_length(query)
 """
 
 _PREPARE = f"""
@@ -50,7 +53,8 @@ select pg_is_in_recovery(), active.* from (select) as server left join (
      and backend_type <> 'walsender' and wait_event_type is distinct from 'Activity'
      and wait_event is distinct from 'VacuumDelay'
    order by query_start) as active on true;
-select current_setting('max_connections')::int - count(*)
+select current_setting('max_connections')::int - count(*),
+       (select setting from pg_settings where name = 'track_activity_query_size')
   from pg_stat_activity where backend_type = 'client backend'
 """
 """WAL senders, and workers that wait for work or pause on purpose, are active but no load."""
@@ -72,6 +76,7 @@ class SampledSession(NamedTuple):
     role: str = ""
     application: str = ""
     query: str = ""
+    query_bytes: str = ""
 
     @property
     def client(self) -> str:
@@ -89,6 +94,7 @@ class SessionSampler:
         self._superuser = member.superuser
         self._session = SqlSession(member)
         self._is_prepared = False
+        self._cut_bytes = LONGEST_QUERY
 
     def sample(self, second: int) -> Period:
         """Raises `SqlError`."""
@@ -103,7 +109,7 @@ class SessionSampler:
         ]
         slot = Slot(samples=1, as_primary=int(rows[0][0] == "f"))
         period = Period({second - second % SLOT: slot})
-        statements = {session.pid: without_literals(session.query) for session in active}
+        statements = {session.pid: self._statement(session) for session in active}
         for session in active:
             usage = Usage(1, {session.wait: 1}, {session.client: 1})
             period.statements.setdefault(statements[session.pid], Usage()).add(usage)
@@ -128,10 +134,16 @@ class SessionSampler:
             raise
 
     def _prepare(self) -> None:
-        if int(self._rows(READ_ONLY + _PREPARE)[0][0]) < _LEFT_FREE:
+        free, tracked_bytes = map(int, self._rows(READ_ONLY + _PREPARE)[0])
+        if free < _LEFT_FREE:
             self.close()
             raise SqlError("the server's last connections are left to others")
+        self._cut_bytes = min(tracked_bytes - _LONGEST_CHARACTER, LONGEST_QUERY)
         self._is_prepared = True
+
+    def _statement(self, session: SampledSession) -> str:
+        is_cut = int(session.query_bytes or 0) >= self._cut_bytes
+        return without_literals(session.query, is_cut=is_cut)
 
     def _blockers(
         self, waiting: Sequence[SampledSession], statements: Mapping[str, str], second: int
@@ -156,7 +168,7 @@ class SessionSampler:
             if head is None:  # the wait has ended meanwhile
                 continue
             if head.pid not in keys:
-                keys[head.pid] = joined_key(head.state, without_literals(head.query), head.client)
+                keys[head.pid] = joined_key(head.state, self._statement(head), head.client)
             first = Blocking(int(head.pid), second, second, seconds=1)
             blocking = blockers.setdefault(keys[head.pid], first)
             blocking.waited += 1

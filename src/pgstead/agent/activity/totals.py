@@ -7,7 +7,7 @@ from contextlib import closing
 from heapq import nlargest
 from typing import NamedTuple
 
-from pgstead.agent.activity.literals import without_literals
+from pgstead.agent.activity.literals import LONGEST_QUERY, without_literals
 from pgstead.agent.activity.periods import Period, Usage
 from pgstead.agent.activity.sessions import READ_ONLY
 from pgstead.agent.daemon.libpq import SqlSession
@@ -83,11 +83,12 @@ class TotalsReader:
         # For any text, the server reads the file with all of them.
         if unknown := ",".join(key for key in costliest if key not in self._texts):
             for key, role, query in session.rows(
-                f"select {_KEY}, pg_get_userbyid(userid), left(query, 4096) from {function}(true)"
-                f" where {_KEY} = any('{{{unknown}}}'::text[])"
+                f"select {_KEY}, pg_get_userbyid(userid), left(query, {LONGEST_QUERY})"
+                f" from {function}(true) where {_KEY} = any('{{{unknown}}}'::text[])"
             ):
                 is_own = is_own_statement(role, query, self._member.superuser)
-                self._texts[key] = "" if is_own else without_literals(query)
+                is_cut = len(query) >= LONGEST_QUERY
+                self._texts[key] = "" if is_own else without_literals(query, is_cut=is_cut)
         period = Period()
         for key in costliest:
             if statement := self._texts.get(key):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
+from pgstead.agent.activity.literals import whole_texts
 from pgstead.agent.activity.periods import (
     HOUR,
     MINUTE,
@@ -74,7 +75,7 @@ def span_of(
     if at is not None and (since is not None or until is not None):
         raise SpecError("--at cannot be given with --since or --until", hint="leave one out")
     if at is not None and at > now:
-        raise SpecError(f"{clock(_time(at))} is in the future", hint="name a time in the past")
+        raise SpecError(f"{_with_zone(at)} is in the future", hint="name a time in the past")
     if at is not None:
         since = at - AROUND
         until = at + AROUND
@@ -84,7 +85,7 @@ def span_of(
         raise SpecError("that time is before 1970", hint="samples are kept for a week")
     if since >= until:
         raise SpecError(
-            f"the range would begin at {clock(_time(since))}, and end at {clock(_time(until))}",
+            f"the range would begin at {_with_zone(since)}, and end at {_with_zone(until)}",
             hint="give --since a time in the past, and before --until",
         )
     return Span(math.floor(since / MINUTE) * MINUTE, math.ceil(until / MINUTE) * MINUTE)
@@ -261,6 +262,7 @@ def merged(
 ) -> Load:
     """From the answers of `agent/activity/report.py`, by machine."""
     periods = {machine: period_from(report["period"]) for machine, report in reports.items()}
+    _join_cut_statements(periods.values())
     total = Period()
     for period in periods.values():
         total.add(period)
@@ -297,6 +299,13 @@ def merged(
     )
 
 
+def _join_cut_statements(periods: Collection[Period]) -> None:
+    wholes = whole_texts({text for period in periods for text in period.statements})
+    for period in periods:
+        for cut in wholes.keys() & period.statements.keys():
+            period.statements.setdefault(wholes[cut], Usage()).add(period.statements.pop(cut))
+
+
 def _notes(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
     for machine, report in reports.items():
         if not report["has_room"]:
@@ -311,6 +320,10 @@ def _notes(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
 def clock(moment: datetime) -> str:
     """In this computer's zone."""
     return f"{moment.astimezone():%Y-%m-%d %H:%M:%S}"
+
+
+def _with_zone(seconds: float) -> str:
+    return f"{_time(seconds).astimezone():%Y-%m-%d %H:%M:%S %Z}"
 
 
 def meaning_of(wait: str) -> str:
