@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,11 +19,14 @@ import psycopg
 import pytest
 
 from pgstead import agent
+from pgstead.agent.activity.copies import Copier, copy_of
 from pgstead.agent.activity.figures import PoolerReader
+from pgstead.agent.activity.literals import whole_texts
 from pgstead.agent.activity.periods import joined_key
 from pgstead.agent.activity.sessions import SessionSampler
 from pgstead.agent.activity.task import SAMPLER_PROCESS
 from pgstead.agent.activity.totals import TotalsReader
+from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.guests.processes import fields
 from pgstead.waiting import wait
@@ -179,6 +183,56 @@ def test_totals_queues_and_prepared_transactions_are_read(stack: Stack, connect:
     finally:
         holder.execute("rollback prepared 'sampled'")
     assert list(blockers) == [joined_key("prepared transaction", "", "app", "app", "")]
+
+
+def test_a_sample_that_the_server_has_cut_belongs_to_its_totals(
+    stack: Stack, connect: Connect
+) -> None:
+    settings = agent_settings(stack, stack.leader())
+    member = member_from(settings["member"])
+    totals = TotalsReader(member, settings["tasks"]["activity"]["databases"])
+    totals.read()
+    holder = connect("holder", "select pg_advisory_lock(66)")
+    client = connect("reports")
+    client.pgconn.send_query(f"select length('{'ä' * 600}'), pg_advisory_xact_lock(66)".encode())
+    with closing(SessionSampler(member)) as sampler:
+        (blocking,) = wait(
+            lambda: sampler.sample(0).blockers or None, deadline=30, what="the lock"
+        ).values()
+    holder.close()
+    while client.pgconn.get_result():
+        pass
+    assert whole_texts([*blocking.victims, *totals.read().statements]) == {
+        "select length(? ...": "select length(?), pg_advisory_xact_lock(?)"
+    }
+
+
+def test_the_copying_goes_on_when_a_leader_freezes_in_its_query(
+    stack: Stack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both peers are the leader. Only its first backend is stopped, so the cluster stays whole."""
+    leader = stack.leader()
+    peers = agent_settings(stack, leader)["tasks"]["activity"]["peers"]
+    standby = agent_settings(stack, next(iter(peers)))
+    address = standby["tasks"]["activity"]["peers"][leader]
+    frozen: list[psutil.Process] = []
+    log_in = SqlSession._open
+
+    def log_in_and_freeze(session: SqlSession) -> None:
+        log_in(session)
+        if not frozen:
+            frozen.append(psutil.Process(int(session.rows("select pg_backend_pid()")[0][0])))
+            frozen[0].suspend()
+
+    monkeypatch.setattr(SqlSession, "_open", log_in_and_freeze)
+    file = str(tmp_path / "samples")
+    copier = Copier(member_from(standby["member"]), file, {"frozen": address, "next": address})
+    with closing(copier), ThreadPoolExecutor() as threads:
+        try:
+            threads.submit(copier.round).result(timeout=60)
+        finally:
+            frozen[0].resume()
+    assert list(map(str, tmp_path.glob("*.copy"))) == [copy_of(file, "next")]
 
 
 def test_a_hanging_disk_stops_the_sampler_and_not_the_agent(stack: Stack, tmp_path: Path) -> None:
