@@ -105,7 +105,6 @@ def listed(stack: Stack, *words: str) -> dict[int, Any]:
     return {one["pid"]: one for server in servers for one in server["sessions"]}
 
 
-@pytest.mark.exhaustive
 def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     stack: Stack, sessions: Sessions
 ) -> None:
