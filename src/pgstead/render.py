@@ -6,6 +6,7 @@ Whatever goes into a file passes through a quoting filter, so that no value can 
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 import zlib
@@ -16,6 +17,7 @@ from importlib import resources
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pgstead import agent
 from pgstead.agent.common.sql import quote_setting
 from pgstead.caches import private_folder, read_checked, write_checked
 from pgstead.errors import SpecError
@@ -38,6 +40,21 @@ def render(package: str, template: str, /, **values: object) -> str:
     program, never in a stack file.
     """
     return _environment().get_template(f"{package}:{template}").render(values)
+
+
+@cache
+def joined_program(name: str, *, inherits: bool = False) -> str:
+    """As `agent.joined`, but kept in the user's cache: it parses each file that is imported."""
+    folder = private_folder("programs")
+    if folder is None:
+        return agent.joined(name, inherits=inherits)
+    sources = map(agent.text_of, ("_joining.py", "_package.py", *agent.with_imports(name)))
+    digest = hashlib.sha256("\0".join(sources).encode()).digest()
+    file = folder / f"{name.replace('/', '-')}-{inherits:d}"
+    if not (stored := read_checked(file)).startswith(digest):
+        stored = digest + agent.joined(name, inherits=inherits).encode()
+        write_checked(file, stored)
+    return stored.removeprefix(digest).decode()
 
 
 def yaml_scalar(value: object) -> str:

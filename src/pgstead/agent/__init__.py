@@ -17,9 +17,19 @@ import re
 from functools import cache
 
 from pgstead.agent._joining import joined
-from pgstead.agent._package import PACKAGES, launcher, package, text_of
+from pgstead.agent._package import PACKAGES, launcher, package, text_of, with_imports
 
-__all__ = ["PACKAGES", "command", "joined", "launcher", "name_of", "package", "source", "text_of"]
+__all__ = [
+    "PACKAGES",
+    "command",
+    "joined",
+    "launcher",
+    "name_of",
+    "package",
+    "source",
+    "text_of",
+    "with_imports",
+]
 
 _HEADER = re.compile(r"\A(?:#.*\n)+")
 _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)

@@ -174,10 +174,11 @@ app = _with_all_commands()
 def app_for(words: list[str]) -> typer.Typer:
     """The app with only the command that these words begin with: typer prepares all that it has."""
     named = [one for one in app.registered_commands if [one.name] == words[:1]]
-    if not named:
+    groups = [one for one in app.registered_groups if [one.name] == words[:1]]
+    if not named and not groups:
         return app
     alone = copy(app)
-    alone.registered_commands, alone.registered_groups = named, []
+    alone.registered_commands, alone.registered_groups = named, groups
     return alone
 
 

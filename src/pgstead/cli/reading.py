@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +17,7 @@ from pgstead.operations.session import Session, running_session
 def reading(file: Path, more_seconds: float = 0.0) -> Iterator[Session]:
     """The stack's session. Opening it and all that is asked within share one deadline."""
     abandon_threads()
+    gc.freeze()  # else a collection soon searches all that was imported: a tenth of a second
     seconds = deadline.SECONDS + more_seconds
     with telling(), deadline.within(seconds), running_session(file) as session:
         yield session

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pgstead import agent, deadline
+from pgstead import deadline
 from pgstead.agent.activity.copies import copy_of
 from pgstead.agent.activity.task import ACTIVITY_TASK
 from pgstead.clusters.agents import tasks_of
@@ -34,6 +34,7 @@ from pgstead.operations.session import Session
 from pgstead.operations.sites.refusals import is_following
 from pgstead.reach.base import as_user
 from pgstead.redaction import redact
+from pgstead.render import joined_program
 
 _SECONDS = 8.0
 """For a server's answer, unless the caller's deadline is earlier."""
@@ -241,10 +242,11 @@ def load(session: Session, span: Span, *, limit: int = 10, machine: str | None =
     _must_be_limit(limit)
     names = [server.machine for server in _servers(session, machine)]
     now = time.time()
-    asked = {name: partial(_load_report, session, name, span) for name in names}
+    read = partial(_load_report, session, joined_program("activity/report.py"), span)
+    asked = {name: partial(read, name, SAMPLES) for name in names}
     answers = deadline.answers(asked, {"error": "it did not answer in time"}, _SECONDS)
     reports = {name: answer for name, answer in answers.items() if "error" not in answer}
-    reports |= _copied_reports(session, answers.keys() - reports.keys(), span)
+    reports |= _copied_reports(session, answers.keys() - reports.keys(), read)
     missing = tuple(
         Unanswered(name, texts.printable(redact(answer["error"])))
         for name, answer in answers.items()
@@ -263,11 +265,11 @@ def load(session: Session, span: Span, *, limit: int = 10, machine: str | None =
 
 
 def _copied_reports(
-    session: Session, missing: AbstractSet[str], span: Span
+    session: Session, missing: AbstractSet[str], read: Callable[[str, str], dict[str, Any]]
 ) -> dict[str, dict[str, Any]]:
     """For each of these members, the most complete copy that the others have of its samples."""
     asked = {
-        (name, holder): partial(_load_report, session, holder, span, copy_of(SAMPLES, name))
+        (name, holder): partial(read, holder, copy_of(SAMPLES, name))
         for scope in session.groups.patroni.values()
         for name in missing & scope.members.keys()
         for holder in scope.members.keys() - missing
@@ -285,11 +287,13 @@ def _copied_reports(
     }
 
 
-def _load_report(session: Session, machine: str, span: Span, file: str = SAMPLES) -> dict[str, Any]:
+def _load_report(
+    session: Session, program: str, span: Span, machine: str, file: str
+) -> dict[str, Any]:
     """The program is sent along, so that it is today's, and there even without an agent."""
     start = (python(Facts(session.platform.kind, {})), "-IS", "-c")
     arguments = map(str, (path(file), span.since, span.until, span.step))
-    argv = as_user("postgres", (*start, agent.source("activity/report.py"), *arguments))
+    argv = as_user("postgres", (*start, program, *arguments))
     try:
         done = (
             session.platform.reach(machine).run(argv).check("its samples cannot be read", lines=1)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from itertools import chain
 
 from pgstead.agent.activity.periods import SLOT, SLOT_STATEMENTS, Slot
 
@@ -76,15 +77,20 @@ def _usual(slots: Mapping[int, Slot], series: Series) -> dict[str, float]:
 
     A statement that a full slot lacks may have been just below the last one there.
     """
-    loads: dict[str, list[float]] = {}
-    cut_off = []
-    for slot in slots.values():
-        for key, seconds in series(slot).items():
-            loads.setdefault(key, []).append(seconds / slot.samples)
-        if series is by_statement and len(slot.statements) >= SLOT_STATEMENTS:
-            cut_off.append(min(slot.statements.values()) / slot.samples)
+    cut_off = [
+        min(slot.statements.values()) / slot.samples
+        for slot in slots.values()
+        if series is by_statement and len(slot.statements) >= SLOT_STATEMENTS
+    ]
     least = _normal_limit(cut_off, len(slots))
-    return {key: max(least, _normal_limit(seen, len(slots))) for key, seen in loads.items()}
+    counts = [(series(slot), slot.samples) for slot in slots.values()]
+    slots_with = Counter(chain.from_iterable(seconds for seconds, _ in counts))
+    usual = dict.fromkeys(slots_with, least)
+    for key, count in slots_with.items():
+        if 2 * count > len(slots):  # the median of the others is zero
+            seen = [seconds[key] / samples for seconds, samples in counts if key in seconds]
+            usual[key] = max(least, _normal_limit(seen, len(slots)))
+    return usual
 
 
 def _normal_limit(seen: list[float], count: int) -> float:

@@ -81,6 +81,14 @@ class Slot:
         add_counts(self.waits, other.waits)
 
 
+def _add_slot(slots: dict[int, Slot], start: int, slot: Slot) -> None:
+    """A week has ten thousand, and to copy one is much faster than to add it to an empty one."""
+    if start in slots:
+        slots[start].add(slot)
+    else:
+        slots[start] = Slot(slot.samples, slot.as_primary, dict(slot.waits), dict(slot.statements))
+
+
 @dataclass
 class Usage:
     """One statement's seconds by wait and by client, and its totals from pg_stat_statements."""
@@ -172,14 +180,17 @@ class Period:
 
     def add(self, other: Period) -> None:
         for start, slot in other.slots.items():
-            self.slots.setdefault(start, Slot()).add(slot)
+            _add_slot(self.slots, start, slot)
         add_counts(self.waits, other.waits)
         add_counts(self.clients, other.clients)
         for statement, usage in other.statements.items():
-            self.statements.setdefault(statement, Usage()).add(usage)
+            if statement not in self.statements:
+                self.statements[statement] = Usage()
+            self.statements[statement].add(usage)
         for key, blocking in other.blockers.items():
-            empty = Blocking(blocking.pid, blocking.first, blocking.last)
-            self.blockers.setdefault(key, empty).add(blocking)
+            if key not in self.blockers:
+                self.blockers[key] = Blocking(blocking.pid, blocking.first, blocking.last)
+            self.blockers[key].add(blocking)
         for gauges, more in ((self.host, other.host), (self.poolers, other.poolers)):
             for name, gauge in more.items():
                 gauges.setdefault(name, Gauge(gauge.least, gauge.most)).add(gauge)
@@ -188,7 +199,7 @@ class Period:
         """The same with slots of that length, one of which starts at `origin`."""
         slots: dict[int, Slot] = {}
         for start, slot in self.slots.items():
-            slots.setdefault(start - (start - origin) % seconds, Slot()).add(slot)
+            _add_slot(slots, start - (start - origin) % seconds, slot)
         return replace(self, slots=slots)
 
     def trimmed(self, most: int) -> Period:

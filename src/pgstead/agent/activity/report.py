@@ -24,6 +24,7 @@ from pgstead.agent.activity.periods import (
     ON_CPU,
     SLOT,
     Period,
+    Slot,
     largest,
     records_as_json,
     short_key,
@@ -51,7 +52,10 @@ def summary(store: Store, since: int, until: int, step: int) -> dict[str, Any]:
     """The `period` with slots of that `step`, the `gaps` in its samples, and its `peaks`."""
     whole = _read(store, since, until)
     length = slot_length(until - since)
-    curve = {start: replace(slot, statements={}) for start, slot in whole.slots.items()}
+    curve = {
+        start: Slot(slot.samples, slot.as_primary, slot.waits)
+        for start, slot in whole.slots.items()
+    }
     return {
         "period": replace(whole, slots=curve).coarser(step, since).trimmed(MOST_ENTRIES),
         "gaps": list(_gaps(whole.slots, length, since, until)),

@@ -152,7 +152,8 @@ class Store:
         total = Period()
         position = since
         for start, period in self._rows(_HOURS, since, until - HOUR + 1):
-            total.add(self.minutes(position, start).coarser(MINUTE))
+            if position < start:
+                total.add(self.minutes(position, start).coarser(MINUTE))
             total.add(period)
             position = start + HOUR
         total.add(self.minutes(position, until).coarser(MINUTE))

@@ -90,7 +90,7 @@ from pgstead.modules.patroni_server.settings import (
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
 from pgstead.passwords import unambiguous
-from pgstead.render import render
+from pgstead.render import joined_program, render
 from pgstead.spec.parameters.durability import durability_warnings
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
@@ -357,7 +357,7 @@ def _with_site(
     """
     folder = f"{SCRIPTS}/patroni-site"
     module = f"{folder}/sitecustomize.py"
-    files = {module: agent.joined("patroni/customization.py", inherits=context.in_user_data)}
+    files = {module: joined_program("patroni/customization.py", inherits=context.in_user_data)}
     recorded = context.recorded_values(f"machine.{variables.name}")
     level = str(variables.postgres.given_parameters.get("wal_level")).lower()
     has_receivers = variables.postgres.slots or level == "logical" or context.other_site
