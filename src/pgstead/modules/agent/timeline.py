@@ -15,17 +15,10 @@ from pgstead.spec.hosts import HostsPlatform
 
 
 def timeline_task(site: Site) -> Task | None:
-    """It is not worth a replaced machine, and OpenStack's user data has no room for it.
-
-    On one computer, it is worth an agent only for backups, or for the alert of a new leader.
-    """
+    """It is not worth a replaced machine, and OpenStack's user data has no room for it."""
     context = site.context
     own = site.machine.membership
-    is_member = isinstance(own, PatroniMember)
-    is_needed = backup_task(site) or (is_member and site.stack.alerts)
     if context.in_user_data or not context.is_current:
-        return None
-    if context.facts.shares_kernel and not is_needed:
         return None
     servers = {site.machine.name: site.machine}
     if isinstance(own, PatroniMember):
