@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.activity.task import SAMPLER_PROCESS
 from pgstead.waiting import wait
 from support.agent_steps import drills
 from support.hosts.lab import Lab
@@ -48,6 +49,19 @@ def sentinel(stack: Stack) -> Iterator[Events]:
         process.communicate(timeout=120)
 
 
+@pytest.fixture
+def hanging_samplers(lab: Lab, stack: Stack) -> Iterator[None]:
+    """No failover may wait for them."""
+    hosts = list(hosts_of(lab, stack))
+    samplers = [int(host.run("pgrep", "-x", SAMPLER_PROCESS).stdout) for host in hosts]
+    for host, sampler in zip(hosts, samplers, strict=True):
+        host.run("sh", "-c", f"kill -STOP {sampler}")
+    yield
+    for host, sampler in zip(hosts, samplers, strict=True):
+        host.run("sh", "-c", f"kill -CONT {sampler}", code=None)  # its agent may have restarted
+
+
+@pytest.mark.usefixtures("hanging_samplers")
 @pytest.mark.parametrize(
     "fault",
     [
