@@ -170,12 +170,14 @@ def run_steps(
     hint: str,
     tell: Tell = nobody,
     summary: str = "",
+    what: str = "",
     holds: tuple[str, ...] = WHOLE_CLUSTER,
 ) -> None:
     """Take these steps on a resource, and record them. `holds` is for steps that name no hold.
 
     On Ctrl-C `tell` is called at once, and `Interrupted` raised with the message and hint.
-    `say` gets each step's title. `summary` is what the history says once they are done.
+    `say` gets each step's title. `summary` is what the history says once they are done, and
+    the timeline adds `what` they are for.
     """
 
     def work(journal: AppliedJournal) -> tuple[str, ...]:
@@ -191,7 +193,7 @@ def run_steps(
 
     try:
         session.holds.hold(command, resource, holds)
-        recorded = partial(run_recorded, session, command, work, summary)
+        recorded = partial(run_recorded, session, command, work, summary, what)
         stoppable(recorded, message=message, hint=hint, tell=tell)
     finally:
         session.holds.hold(command, resource, ())

@@ -165,6 +165,7 @@ def _run(
         message=f"interrupted: some machines on {host} may be running, others not",
         hint=f"run `{words}` again to continue",
         tell=tell,
+        what=f"{host} {again}".strip(),
         holds=_on(session, host)[1],
     )
 

@@ -76,6 +76,7 @@ def rebuild(
             message=f"interrupted: {member} may still be copied from {found.leader}",
             hint=f"run `pgstead rebuild {file} {machine}` again to continue",
             tell=tell,
+            what=f"{member} from {found.leader}",
             holds=(machine,),
         )
         return Rebuilt(member, found.leader, time.monotonic() - began, next(iter(kept), None))

@@ -184,7 +184,6 @@ def _carried_out(
     session: Session, made: Plan, asking: Asking, began: float, recreate: Collection[str] = ()
 ) -> Up:
     """Apply the plan, and wait for the first write if there is a new PostgreSQL."""
-    new_secrets = session.materials.made() if session.state.recorded() else ()
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
@@ -210,7 +209,7 @@ def _carried_out(
     with first.trying() if first else nullcontext():
         try:
             rounds = partial(_rounds, session, made, asking, first=first, recreate=recreate)
-            changed = run_recorded(session, "up", rounds, what=_rotation(session, new_secrets))
+            changed = run_recorded(session, "up", rounds, what=_rotation(session))
         except ClientError as error:  # such as a failover in the middle of a step
             error.hint = error.hint or AGAIN
             raise
@@ -233,12 +232,12 @@ def _carried_out(
     return replace(done, first_write_seconds=written, ready_seconds=ready, put_aside=aside)
 
 
-def _rotation(session: Session, new_secrets: Collection[str]) -> str:
+def _rotation(session: Session) -> str:
     """Which secrets this run replaces, in words for the timeline; empty if none."""
     known = session.materials.server_passwords
     replaced = [name for name in passwords(session.machines) if len(known(name)) > 1]
     secrets = [counted(len(replaced), "password")] if replaced else []
-    if any(name.startswith("authority/") for name in new_secrets):
+    if session.materials.rotates_authority():
         secrets.append("the certificate authority")
     return f"rotation of {' and '.join(secrets)}" if secrets else ""
 

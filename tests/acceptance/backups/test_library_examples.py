@@ -23,3 +23,4 @@ def test_the_examples_switch_over_and_restore(stack: Stack, uri: str) -> None:
     assert "[(42,)]\n" in done.stdout
     assert execute(uri, "SELECT cents FROM prices") == [42]
     assert "restore" in [entry["command"] for entry in stack.json("history", str(stack.file))]
+    assert f"{stack.name} back to " in stack.run("history", str(stack.file), "--all").stdout

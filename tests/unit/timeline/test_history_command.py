@@ -74,3 +74,13 @@ def test_a_rotation_is_called_that(stack: Stack) -> None:
     rotation, first = stack.json("history", file, "--all")
     assert "rotation of 1 password; " in rotation["text"]
     assert "rotation" not in first["text"] + rotation["summary"]
+
+
+def test_each_step_of_a_new_authority_is_called_a_rotation(stack: Stack) -> None:
+    with editing(stack) as document:
+        document["certificate_authorities"] = {stack.name: {"generation": 2}}
+    for _ in range(3):
+        stack.up()
+    entries = stack.json("history", str(stack.file), "--all")
+    named = ["rotation of the certificate authority" in entry["text"] for entry in entries]
+    assert named == [True, True, True, False]

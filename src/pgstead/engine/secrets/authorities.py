@@ -213,6 +213,11 @@ class Authorities:
         """Whether steps are left, and only of internal authorities: users have no part in them."""
         return bool(self._left(internal=True)) and not self._left(internal=False)
 
+    def rotates(self) -> bool:
+        """Whether this run takes a step of replacing an authority that users' clients know."""
+        steps = (step for name, step in self._steps.items() if name not in self._parents)
+        return any(step.action is not trust.RotationAction.NONE for step in steps)
+
     def signs_anew(self) -> bool:
         """Whether an authority that users' clients know is replaced by another in this run."""
         steps = (step for name, step in self._steps.items() if name not in self._parents)

@@ -151,6 +151,11 @@ class StoredMaterials:
         with self._guard:
             return self._authorities.goes_on()
 
+    def rotates_authority(self) -> bool:
+        """Whether this run takes one of the three steps of replacing an authority."""
+        with self._guard:
+            return self._authorities.rotates()
+
     def signs_anew(self) -> bool:
         """Whether clients need another authority's certificate once this run is done."""
         with self._guard:

@@ -139,6 +139,7 @@ def restore(
             message=f"interrupted: etcd cluster {cluster.name} is not restored yet",
             hint=f"`pgstead etcd restore {file}` continues from here",
             tell=tell,
+            what=f"{cluster.name} back to revision {planned.revision}",
         )
         await_serving(session, tuple(cluster.members))
         kept = f"{DATA}/member{KEPT}{planned.stamp}"

@@ -196,6 +196,7 @@ def carry_out(
             message=f"interrupted: {target.name} is not restored yet, and may not serve",
             hint=f"`pgstead restore {session.file}` continues from here",
             tell=tell,
+            what=f"{target.name} back to {planned.goal}",
             holds=(),
         )
     except Interrupted:
