@@ -53,6 +53,8 @@ def read_timeline(session: Session, since: Bound = None, until: Bound = None) ->
     last = math.inf if until is None else _seconds(until)
     if last < first:
         raise SpecError("--until is before --since", hint="give the earlier time as --since")
+    if last % 1 == 0:  # the list shows whole seconds
+        last += 0.999
     records = list(records_in_lines(read_text(own_archive(session)) or ""))
     unasked: list[str] = []
     if session.state.recorded() and session.platform.has_servers:

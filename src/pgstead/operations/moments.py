@@ -142,8 +142,8 @@ def _readings(plain: str, now: float) -> Iterator[datetime]:
 
 
 def _age(plain: str) -> float | None:
-    """The seconds of `10 minutes ago` or `1h30m`."""
-    spans = plain.removesuffix(" ago")
+    """The seconds of `10 minutes ago`, `1h30m`, or `-10min` as journalctl takes it."""
+    spans = plain.removesuffix(" ago") if plain.endswith(" ago") else plain.removeprefix("-")
     if plain != "now" and (not spans or re.sub(_SPAN, "", spans)):
         return None
     return sum(

@@ -81,7 +81,9 @@ def test_a_program_on_the_path_goes_by_its_name(
 def test_a_moment_may_be_an_age(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pgstead.cli.arguments.time.time", lambda: 100_000.0)
     assert moment_or_age("10m") == 99_400
-    assert moment_or_age("1h30m") == moment_or_age("1 h 30 min") == 94_600
+    assert (
+        moment_or_age("1h30m") == moment_or_age("1 h 30 min") == moment_or_age("-90min") == 94_600
+    )
     assert moment_or_age("1 d") == 13_600
     assert moment_or_age("1970-01-02T00:00Z") == 86_400
 

@@ -63,7 +63,7 @@ def test_a_listed_time_can_be_pasted_into_another_command(stack: Stack, zone: st
     assert listed_zone in ("CET", "CEST", "IST", "-03")
     for pasted in (f"{day} {clock}", f"{day} {clock} {listed_zone}"):
         assert stack.json("history", file, "--since", pasted) == [up]
-        assert stack.json("history", file, "--until", pasted) == []
+        assert stack.json("history", file, "--since", pasted, "--until", pasted) == [up]
 
 
 def test_a_rotation_is_called_that(stack: Stack) -> None:

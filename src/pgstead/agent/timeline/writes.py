@@ -5,6 +5,7 @@ It watches the server's files, since each standing session would be missing for 
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Mapping
@@ -25,6 +26,9 @@ STANDBY_SECONDS = 10.0
 
 _WATCH_SECONDS = 0.25
 
+_AGAIN_SECONDS = 3.0
+"""Between two questions to a primary that is `WAITING`."""
+
 _CONFIRMS_COMMITS = """
 SELECT WHERE NOT pg_is_in_recovery() AND (current_setting('synchronous_standby_names') = ''
   OR EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')))"""
@@ -34,6 +38,7 @@ SELECT WHERE NOT pg_is_in_recovery() AND (current_setting('synchronous_standby_n
 def run_writes(agent: Agent, _settings: Mapping[str, Any]) -> None:
     data = agent.member.data
     primary = _primary(data)
+    ask_at = math.inf
     while True:
         agent.pause(_WATCH_SECONDS)
         before = primary
@@ -45,8 +50,10 @@ def run_writes(agent: Agent, _settings: Mapping[str, Any]) -> None:
             outcome = CRASH if (postmaster.pid, postmaster.status) == (before, "ready") else STOPPED
             text = f"PostgreSQL {outcome}"
             agent.event("seen", text, topic=SERVER, outcome=outcome, began=stopped_at)
-        if primary and primary != before:
-            _note_start(agent)
+        is_new = primary != before
+        if primary and (is_new or time.monotonic() >= ask_at):
+            is_writable = _note_start(agent, is_new=is_new)
+            ask_at = math.inf if is_writable else time.monotonic() + _AGAIN_SECONDS
 
 
 def _primary(data: str) -> str:
@@ -58,7 +65,8 @@ def _primary(data: str) -> str:
     return postmaster.pid if is_running(data) and not recovers else ""
 
 
-def _note_start(agent: Agent) -> None:
+def _note_start(agent: Agent, *, is_new: bool) -> bool:
+    """Gives whether the primary confirms commits."""
     promoted = time.time()
     with closing(SqlSession(agent.member, crowded=True)) as session:
 
@@ -67,9 +75,12 @@ def _note_start(agent: Agent) -> None:
                 return bool(session.rows(_CONFIRMS_COMMITS))
             return False
 
-        is_writable = wait_until(confirms_commits, STANDBY_SECONDS)
+        is_writable = (
+            wait_until(confirms_commits, STANDBY_SECONDS) if is_new else confirms_commits()
+        )
     if is_writable:
         agent.event("seen", "PostgreSQL began to take writes", topic=SERVER, outcome=WRITABLE)
-    else:
+    elif is_new:
         text = "PostgreSQL started as the primary, and was not yet seen to confirm commits"
         agent.event("seen", text, topic=SERVER, outcome=WAITING, began=promoted)
+    return is_writable
