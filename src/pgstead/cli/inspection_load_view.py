@@ -36,7 +36,8 @@ def show_load(load: Load, console: Console) -> None:
     elif not load.peaks:
         console.print("No peak stands out.")
     if load.peaks:
-        console.print("\nPeaks", style="bold")
+        more = " (the highest; a shorter range may show more)" if load.may_have_more_peaks else ""
+        console.print(f"\nPeaks{more}", style="bold")
     for peak in load.peaks:
         _show_peak(peak, load, console)
     _show_waits(load, console)
@@ -77,6 +78,8 @@ def _show_peak(peak: Peak, load: Load, console: Console) -> None:
 def _show_blocker(blocker: Blocker, console: Console) -> None:
     _line(f"{blocker.who}: {blocker.effect}", 2, console, "red")
     _statement(f"{blocker.statement_label}: ", blocker.statement, console)
+    for statement in blocker.in_between[:1]:
+        _statement("waited for it, and held up others: ", statement, console)
 
 
 def _show_blockers(load: Load, console: Console) -> None:

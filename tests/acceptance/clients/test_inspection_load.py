@@ -22,7 +22,7 @@ from pgstead import agent
 from pgstead.agent.activity.copies import Copier, copy_of
 from pgstead.agent.activity.figures import PoolerReader
 from pgstead.agent.activity.literals import whole_texts
-from pgstead.agent.activity.periods import joined_key
+from pgstead.agent.activity.periods import Period, joined_key, names_in
 from pgstead.agent.activity.sessions import SessionSampler
 from pgstead.agent.activity.task import SAMPLER_PROCESS
 from pgstead.agent.activity.totals import TotalsReader
@@ -100,6 +100,7 @@ def test_a_lock_is_found_afterwards_by_the_command_and_in_the_console(
     assert blocker["statement"] == "insert into sampled values (?)"
     assert (blocker["client"]["role"], blocker["client"]["application"]) == ("app", "billing")
     assert set(blocker["victims"]) == {"lock sampled", "select from sampled where note = ?"}
+    assert blocker["in_between"] == ["lock sampled"]
     text = stack.run("inspect", "--at", "10 minutes ago").stdout
     assert f"session {pid}, idle in transaction, app@app billing: blocked up to 2" in text
     assert "Patroni" not in text
@@ -152,6 +153,29 @@ def a_range_is_chosen_in_the_console(stack: Stack, pid: int) -> None:
     finally:
         console.terminate()
         console.communicate(timeout=60)
+
+
+def test_a_transaction_is_one_blocker_whatever_it_runs(stack: Stack, connect: Connect) -> None:
+    member = member_from(agent_settings(stack, stack.leader())["member"])
+    holder, total = connect("batch"), Period()
+    with closing(SessionSampler(member)) as sampler:
+        for _ in range(2):
+            holder.execute("begin")
+            holder.execute("lock sampled")
+            connect("shop").pgconn.send_query(b"select from sampled")
+            seen = wait(lambda: sampler.sample(0).blockers or None, deadline=30, what="the lock")
+            total.add(Period(blockers=seen))
+            for step in ("first", "second"):
+                holder.execute(f"select 1 as {step}".encode())
+                total.add(sampler.sample(0))
+            holder.execute("commit")
+    ((key, blocking),) = total.blockers.items()
+    assert names_in(key)[1] == "lock sampled"
+    assert (blocking.transactions, blocking.seconds) == (2, 6)
+    assert {names_in(key)[1]: seconds for key, seconds in blocking.later.items()} == {
+        "select ? as first": 2,
+        "select ? as second": 2,
+    }
 
 
 def test_totals_queues_and_prepared_transactions_are_read(stack: Stack, connect: Connect) -> None:

@@ -81,6 +81,39 @@ def test_short_incidents_stand_out_from_a_higher_usual_load(
     assert "session 42, idle in transaction, app@shop web: blocked 1 session" in printed(load)
 
 
+@pytest.mark.parametrize("since", [START, START - 12 * HOUR], ids=["minutes", "night"])
+def test_two_locks_in_minutes_that_follow_each_other_are_two_peaks(
+    tmp_path: Path, since: int
+) -> None:
+    holders = {START + 2 * MINUTE + 30: 41, START + 3 * MINUTE + 30: 42}
+    with closing(Store(str(tmp_path / "db"), writes=True)) as store:
+        for start in range(START, START + 10 * MINUTE, SLOT):
+            pid = next((pid for at, pid in holders.items() if at <= start < at + 20), 0)
+            period = slot_of(start, {("select victim", "Lock:relation"): SLOT} if pid else {})
+            if pid:
+                victims, is_new = {"select victim": SLOT}, start in holders
+                blocking = Blocking(pid, start, start + 4, SLOT, SLOT, 1, victims, int(is_new))
+                period.blockers[joined_key("active", "lock orders", CLIENT)] = blocking
+            store.add(start - start % MINUTE, period)
+    load = load_of(Span(since, START + 10 * MINUTE), db=tmp_path / "db")
+    assert {peak.since.timestamp(): peak.blocker.pid for peak in load.peaks} == holders
+    assert "session 41, active, app@shop web: blocked 1 session for 20 s\n" in printed(load)
+    both = "2 transactions, the last in session 42, active, app@shop web"
+    assert f"{both}: blocked 1 session for 40 s in all" in printed(load)
+
+
+def test_a_blocker_has_the_state_of_most_of_its_time(tmp_path: Path) -> None:
+    later = {joined_key("idle in transaction", "select ?"): 30}
+    blocking = Blocking(7, START, START + 34, 35, 70, 2, {"alter": 35}, 1, later, {"alter": 35})
+    with closing(Store(str(tmp_path / "db"), writes=True)) as store:
+        store.add(START, Period(blockers={joined_key("active", "update a", CLIENT): blocking}))
+    load = load_of(Span(START, START + MINUTE), db=tmp_path / "db")
+    (blocker,) = load.blockers
+    assert (blocker.state, blocker.statement) == ("idle in transaction", "select ?")
+    assert blocker.other_statements == ("update a",)
+    assert "waited for it, and held up others: alter" in printed(load)
+
+
 def test_a_wait_that_slows_many_statements_a_little_is_a_peak(tmp_path: Path) -> None:
     with closing(Store(str(tmp_path / "db"), writes=True)) as store:
         for start in range(START, START + 5 * MINUTE, SLOT):

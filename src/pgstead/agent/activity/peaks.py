@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 
 from pgstead.agent.activity.periods import SLOT, SLOT_STATEMENTS, Slot
@@ -22,6 +22,9 @@ _LONGEST_LULL = 2 * SLOT
 
 _REPETITION = 0.25
 """Each further rise of the same thing counts so much, so that it leaves room for other causes."""
+
+_MOST_PARTS = 4
+"""A rise with more is one load that comes and goes."""
 
 Series = Callable[[Slot], Mapping[str, int]]
 
@@ -70,6 +73,17 @@ def ranked_rises(slots: Mapping[int, Slot], length: int) -> list[Rise]:
         rise.rank = rise.excess * _REPETITION ** earlier[rise.key]
         earlier[rise.key] += 1
     return sorted(rises, key=lambda rise: -rise.rank)
+
+
+def parts_of(rise: Rise, slots: Mapping[int, Slot]) -> list[Rise]:
+    """Its rises in short slots. The highest takes its rank, and the others are repetitions."""
+    parts = find_rises(slots, SLOT, rise.series, {rise.key: rise.usual})
+    if len(parts) > _MOST_PARTS:
+        return [replace(rise, since=parts[0].since, until=parts[-1].until)]
+    parts.sort(key=lambda part: -part.excess)
+    for number, part in enumerate(parts):
+        part.rank = rise.rank * part.excess / parts[0].excess * _REPETITION**number
+    return parts
 
 
 def _usual(slots: Mapping[int, Slot], series: Series) -> dict[str, float]:

@@ -116,10 +116,12 @@ class Usage:
 
 @dataclass
 class Blocking:
-    """Sessions with the same client, state and statement, at the head of a queue for a lock.
+    """Transactions that came to head a queue for a lock with the same client, state and statement.
 
-    They were seen there for `seconds`, between `first` and `last`; `pid` is the last one's. Others
-    have `waited` so many seconds in all, and `victims` has those by statement.
+    So many `transactions` began to block. They were seen there for `seconds`, between `first` and
+    `last`; `pid` is the last one's. `later` has those seconds in which they had another state or
+    statement, by both. Others have `waited` so many seconds in all: `victims` has those by their
+    statement, and `between` by that of a waiting session which alone kept them from a table.
     """
 
     pid: int
@@ -129,6 +131,9 @@ class Blocking:
     waited: int = 0
     most_waiting: int = 0
     victims: dict[str, int] = field(default_factory=dict)
+    transactions: int = 0
+    later: dict[str, int] = field(default_factory=dict)
+    between: dict[str, int] = field(default_factory=dict)
 
     def add(self, other: Blocking) -> None:
         if other.last >= self.last:
@@ -138,7 +143,15 @@ class Blocking:
         self.seconds += other.seconds
         self.waited += other.waited
         self.most_waiting = max(self.most_waiting, other.most_waiting)
+        self.transactions += other.transactions
         add_counts(self.victims, other.victims)
+        add_counts(self.later, other.later)
+        add_counts(self.between, other.between)
+
+    def trimmed(self) -> Blocking:
+        parts = (self.victims, self.later, self.between)
+        victims, later, between = (largest(part, _DETAILS) for part in parts)
+        return replace(self, victims=victims, later=later, between=between)
 
 
 @dataclass
@@ -223,10 +236,7 @@ class Period:
                 )
                 for statement, usage in statements.items()
             },
-            blockers={
-                key: replace(blocking, victims=largest(blocking.victims, _DETAILS))
-                for key, blocking in blockers.items()
-            },
+            blockers={key: blocking.trimmed() for key, blocking in blockers.items()},
         )
 
 

@@ -9,14 +9,14 @@ import gc
 import os
 import sqlite3
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from functools import cache, partial
 from itertools import islice
 from typing import Any
 
-from pgstead.agent.activity.peaks import Rise, find_rises, ranked_rises
+from pgstead.agent.activity.peaks import Rise, parts_of, ranked_rises
 from pgstead.agent.activity.periods import (
     HOUR,
     LOCK,
@@ -75,16 +75,8 @@ def _peaks(store: Store, whole: Period, length: int) -> Iterator[dict[str, Any]]
     """Statements that rose together and had the same wait or blocker are one peak."""
     told: list[tuple[Rise, dict[str, Any]]] = []
     read = cache(partial(_read, store))
-    for rise in ranked_rises(whole.slots, length)[: 4 * MOST_PEAKS]:
-        first = rise.since - rise.since % MINUTE
-        last = rise.until + -rise.until % MINUTE
-        minutes = read(first, last)
-        if slot_length(last - first) < length and (
-            exact := find_rises(minutes.slots, SLOT, rise.series, {rise.key: rise.usual})
-        ):
-            rise.since = exact[0].since
-            rise.until = exact[-1].until
-        peak = _peak(rise, minutes, whole)
+    for rise in _exact_rises(ranked_rises(whole.slots, length), length, read):
+        peak = _peak(rise, read(*_whole_minutes(rise)), whole)
         for other, earlier in told:
             blockers = peak["cause"].blockers.keys() & earlier["cause"].blockers.keys()
             is_alike = blockers or peak["wait"] == earlier["wait"]
@@ -95,6 +87,26 @@ def _peaks(store: Store, whole: Period, length: int) -> Iterator[dict[str, Any]]
         else:
             told.append((rise, peak))
             yield peak
+
+
+def _exact_rises(
+    rises: list[Rise], length: int, read: Callable[[int, int], Period]
+) -> Iterator[Rise]:
+    """The first ones by their rank. What is one rise in slots of a minute may be several."""
+    queue = [(rise, length) for rise in rises[: 4 * MOST_PEAKS]]
+    while queue:
+        rise, found_in = queue.pop(0)
+        first, last = _whole_minutes(rise)
+        is_coarse = slot_length(last - first) < found_in
+        parts = parts_of(rise, read(first, last).slots) if is_coarse else []
+        queue += ((part, SLOT) for part in parts)
+        queue.sort(key=lambda entry: -entry[0].rank)
+        if not parts:
+            yield rise
+
+
+def _whole_minutes(rise: Rise) -> tuple[int, int]:
+    return rise.since - rise.since % MINUTE, rise.until + -rise.until % MINUTE
 
 
 def _seconds(rise: Rise) -> int:

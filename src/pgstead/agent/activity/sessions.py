@@ -29,6 +29,8 @@ set default_transaction_read_only = on; set statement_timeout = '5s'; set lock_t
 set jit = off;
 """
 
+_TABLE_LOCK, _ADVISORY_LOCK = f"{LOCK}:relation", f"{LOCK}:advisory"
+
 _MOST_ASKED = 50
 """Waiting sessions whose blockers are looked up. Each call of `pg_blocking_pids`
 briefly locks the server's whole lock table."""
@@ -36,13 +38,16 @@ briefly locks the server's whole lock table."""
 _LEFT_FREE = 2
 """A new session of the sampler leaves so many connections, for Patroni or a person."""
 
+_REMEMBERED_SECONDS = 60
+"""A transaction that has blocked nobody for so long counts as a new blocker."""
+
 _LONGEST_CHARACTER = 4
 """Bytes. The server cuts a statement between two characters, and keeps a byte for its end."""
 
 _COLUMNS = f"""
 pid, coalesce(wait_event_type || ':' || wait_event, '{ON_CPU}'), coalesce(state, backend_type),
 datname, usename, coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend')),
-left(query, {LONGEST_QUERY}), octet_length(query)
+left(query, {LONGEST_QUERY}), octet_length(query), xact_start
 """
 
 _PREPARE = f"""
@@ -77,6 +82,7 @@ class SampledSession(NamedTuple):
     application: str = ""
     query: str = ""
     query_bytes: str = ""
+    transaction: str = ""
 
     @property
     def client(self) -> str:
@@ -87,6 +93,14 @@ _PREPARED = SampledSession("0", state="prepared transaction")
 """`pg_blocking_pids` gives 0 for one."""
 
 
+class _Holder(NamedTuple):
+    """A `transaction` that blocks: its state and statement `at_first`, and when it was `seen`."""
+
+    transaction: str
+    at_first: str
+    seen: int
+
+
 class SessionSampler:
     """It keeps its connection, so that it also sees a server that has none left."""
 
@@ -95,6 +109,7 @@ class SessionSampler:
         self._session = SqlSession(member)
         self._is_prepared = False
         self._cut_bytes = LONGEST_QUERY
+        self._holders: dict[str, _Holder] = {}
 
     def sample(self, second: int) -> Period:
         """Raises `SqlError`."""
@@ -162,19 +177,47 @@ class SessionSampler:
             sessions[_PREPARED.pid] = self._prepared({session.database for session in waiting})
         heads = {pid: head_of_queue(pid, blocked_by) for pid in blocked_by}
         blockers: dict[str, Blocking] = {}
-        keys: dict[str, str] = {}
-        for pid, model in models.items():
-            head = sessions.get(heads.get(pid if pid in asked else model, ""))
+        by_head: dict[str, Blocking] = {}
+        self._holders = {
+            pid: holder
+            for pid, holder in self._holders.items()
+            if 0 <= second - holder.seen <= _REMEMBERED_SECONDS
+        }
+        for session in waiting:
+            pid = session.pid if session.pid in asked else models[session.pid]
+            head = sessions.get(heads.get(pid, ""))
             if head is None:  # the wait has ended meanwhile
                 continue
-            if head.pid not in keys:
-                keys[head.pid] = joined_key(head.state, self._statement(head), head.client)
-            first = Blocking(int(head.pid), second, second, seconds=1)
-            blocking = blockers.setdefault(keys[head.pid], first)
+            if head.pid not in by_head:
+                by_head[head.pid] = self._blocking(head, session.wait, second, blockers)
+            blocking = by_head[head.pid]
             blocking.waited += 1
             blocking.most_waiting += 1
-            add_counts(blocking.victims, {statements[pid]: 1})
+            add_counts(blocking.victims, {statements[session.pid]: 1})
+            ahead = statements.get(blocked_by[pid][0])
+            if ahead and session.wait == _TABLE_LOCK and head.pid not in blocked_by[pid]:
+                add_counts(blocking.between, {ahead: 1})
         return blockers
+
+    def _blocking(
+        self, head: SampledSession, wait: str, second: int, blockers: dict[str, Blocking]
+    ) -> Blocking:
+        """Its entry among the `blockers`, which is the same for all statements of a transaction.
+
+        An advisory lock may outlast transactions.
+        """
+        now = joined_key(head.state, self._statement(head))
+        transaction = joined_key(head.client, "" if wait == _ADVISORY_LOCK else head.transaction)
+        known = self._holders.get(head.pid)
+        goes_on = known is not None and known.transaction == transaction
+        at_first = known.at_first if known and goes_on else now
+        self._holders[head.pid] = _Holder(transaction, at_first, second)
+        new = Blocking(int(head.pid), second, second, seconds=1)
+        blocking = blockers.setdefault(joined_key(at_first, head.client), new)
+        blocking.transactions += not goes_on
+        if blocking is new and now != at_first:
+            blocking.later[now] = 1
+        return blocking
 
     def _prepared(self, databases: Container[str]) -> SampledSession:
         """With its database and role, if all that may be meant have the same."""

@@ -17,6 +17,7 @@ from pgstead.agent.activity.periods import (
     Period,
     Slot,
     Usage,
+    joined_key,
     largest,
     names_in,
     period_from,
@@ -137,8 +138,10 @@ class SampledStatement:
 class Blocker:
     """A session at the head of a queue for a lock; `statement` is its last one if it was idle.
 
-    Sessions that differ only in their `pid` are one blocker, with the last one's. It held others up
-    for `client.seconds` between `first` and `last`, and they `waited` so many seconds in all.
+    It has the state and statement of most of that time, and may have run `other_statements`. Like
+    `transactions` are one blocker, with the last one's `pid`. It held others up for
+    `client.seconds` between `first` and `last`, and they `waited` so many seconds in all. The
+    statements `in_between` waited for it, and kept others from a table by that.
     """
 
     machine: str
@@ -151,21 +154,30 @@ class Blocker:
     waited: int
     most_waiting: int
     victims: tuple[str, ...]
+    transactions: int = 1
+    other_statements: tuple[str, ...] = ()
+    in_between: tuple[str, ...] = ()
 
     @property
     def who(self) -> str:
         if not self.pid:
             return f"a prepared transaction{f' of {self.client}' if self.client.role else ''}"
-        return ", ".join(filter(None, (f"session {self.pid}", self.state, str(self.client))))
+        session = f"session {self.pid}"
+        if self.transactions > 1:
+            session = f"{self.transactions} transactions, the last in {session}"
+        return ", ".join(filter(None, (session, self.state, str(self.client))))
 
     @property
     def statement_label(self) -> str:
+        if self.other_statements:
+            return "one of its statements"
         return "its last statement" if self.state.startswith("idle") else "its statement"
 
     @property
     def effect(self) -> str:
         sessions = "1 session" if self.most_waiting == 1 else f"up to {self.most_waiting} sessions"
-        return f"blocked {sessions} for {texts.duration(self.client.seconds)}"
+        in_all = " in all" if self.transactions > 1 else ""
+        return f"blocked {sessions} for {texts.duration(self.client.seconds)}{in_all}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +258,10 @@ class Load:
     curve: tuple[Point, ...]
     notes: tuple[str, ...] = ()
     unanswered: tuple[Unanswered, ...] = ()
+
+    @property
+    def may_have_more_peaks(self) -> bool:
+        return len(self.peaks) == MOST_PEAKS
 
     @property
     def has_samples(self) -> bool:
@@ -366,6 +382,10 @@ def _statement(
 
 def _blocker(machine: str, key: str, blocking: Blocking) -> Blocker:
     state, statement, *client = names_in(key)
+    at_first = blocking.seconds - sum(blocking.later.values())
+    seconds = {joined_key(state, statement): at_first, **blocking.later}
+    (state, statement), *rest = map(names_in, largest(seconds, len(seconds)))
+    others = dict.fromkeys(other for _, other in rest if other != statement)
     return Blocker(
         machine,
         blocking.pid,
@@ -377,6 +397,9 @@ def _blocker(machine: str, key: str, blocking: Blocking) -> Blocker:
         blocking.waited,
         blocking.most_waiting,
         tuple(map(_text, blocking.victims)),
+        max(1, blocking.transactions),
+        tuple(map(_text, others)),
+        tuple(map(_text, blocking.between)),
     )
 
 
