@@ -24,6 +24,7 @@ from pgstead.agent.health.facts import Facts, MachineFacts
 from pgstead.agent.health.finding import NOTICE, PROBLEM, Finding
 from pgstead.agent.health.queries import ServerReader, SqlAsker
 from pgstead.agent.health.rules import findings
+from pgstead.agent.pooler.refusals import logging_statements
 from pgstead.agent.postgres.refused_logins import RefusedLogins
 from pgstead.clients import postgres
 from pgstead.clients.postgres import Login, PostgresClient, bounded, logins
@@ -494,7 +495,7 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
         "alter role lead nologin; alter role lead password 'right'",
         "alter role tenant password 'right'; alter role guest password 'right'",
         "revoke connect on database shop from public",
-        "create role pgbouncer login",
+        'create role pgbouncer login; create role "o\'$$@x"; create role far',
     )
     with server.client() as client:
         auth.make_ready(client)
@@ -513,7 +514,17 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
         with service_account(None).acting():
             logins.update(time.time() - seconds_ago)
 
+    by_pooler = [
+        f"2027-01-05 17:00:00.123 UTC [7] WARNING C-0x55d1: shop/{who} pooler error: {why}\n"
+        for who, why in (
+            ("o'$$@x@10.0.0.7:5001", "SASL authentication failed"),
+            ("far@[2001:db8::7]:5001", "login rejected"),
+            ("a-password-as-the-name@10.0.0.7:5001", "SASL authentication failed"),
+            ("shop@10.0.0.7:5001", "SSL required"),
+        )
+    ]
     for seconds_ago in (70, 0):
+        outside.sql("set role pgbouncer", *logging_statements(by_pooler * 5))
         assert not server.findings("logins"), "they have not lasted"
         refused("shop", "mistyped")
         for _ in range(5):
@@ -533,12 +544,16 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
         "logins of role lead": PROBLEM,
         "logins of role intern": PROBLEM,
         "logins to database shop": PROBLEM,
+        'logins of role "o\'$$@x"': PROBLEM,
+        "logins of role far": PROBLEM,
         "pooler logins": PROBLEM,
         "logins of role admin": NOTICE,
     }
     assert "since pg_hba.conf does not allow them" in seen["logins of role intern"]
+    assert "10 logins of role far were refused" in seen["logins of role far"]
     round_of_agent(-200)
     assert not server.findings("logins")
+    outside.sql('drop role "o\'$$@x", far')
 
 
 def test_a_tablespace_and_wal_without_their_disks_are_found(server: Server) -> None:

@@ -75,6 +75,7 @@ _REFUSALS = {
     "password": ("of role", "the password is wrong or has expired"),
     "nologin": ("of role", "it has NOLOGIN"),
     "hba": ("of role", "pg_hba.conf does not allow them"),
+    "allow_from": ("of role", "the pooler's allow_from does not include the client"),
     "connect": ("to database", "the role lacks CONNECT"),
     "closed": ("to database", "it has ALLOW_CONNECTIONS false"),
 }

@@ -1,4 +1,4 @@
-"""The agent's task that notes whose logins the server keeps refusing.
+"""The agent's task that notes whose logins the server or its poolers keep refusing.
 
 Only the log shows that: no statistic counts a refused login. The note has a series of refusals for
 each role or database. `health/checks.py` decides which of them matter.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -41,6 +41,12 @@ _REFUSALS = {
     ),
 }
 
+_BY_POOLER = (
+    r"LOG:  (?:\w{5}: )?the pooler refused logins: (\d{1,9}) for (password|allow_from),"
+    f" of role {_NAME}$"
+)
+"""What `pooler/refusals.py` has the server log."""
+
 
 @task("refused-logins")
 def run_refused_logins(agent: Agent, settings: Mapping[str, Any]) -> None:
@@ -59,7 +65,7 @@ class RefusedLogins:
     """`log` is for `LogSearch`."""
 
     def __init__(self, data: str, sockets: str, **log: str) -> None:
-        self._log = LogSearch("|".join(_REFUSALS.values()), data, **log)
+        self._log = LogSearch("|".join((*_REFUSALS.values(), _BY_POOLER)), data, **log)
         self._file = f"{sockets}/{REFUSALS_FILE}"
         self._series: dict[tuple[str, str], dict[str, Any]] = {}
 
@@ -70,15 +76,23 @@ class RefusedLogins:
             for key, series in self._series.items()
             if now - series["last"] < REFUSALS_GAP
         }
-        for line in self._log.new_lines():
-            for cause, pattern in _REFUSALS.items():
-                if match := re.search(pattern, line):
-                    new = {"cause": cause, "name": match[1], "first": now, "count": 0}
-                    series = current.setdefault((cause, match[1]), new)
-                    series.update(last=now, count=series["count"] + 1)
+        for cause, name, count in self._new_refusals():
+            new = {"cause": cause, "name": name, "first": now, "count": 0}
+            series = current.setdefault((cause, name), new)
+            series.update(last=now, count=series["count"] + count)
         longest = sorted(current, key=lambda key: -current[key]["count"])[:_MOST_SERIES]
         self._series = {key: current[key] for key in longest}
         if had_any or self._series:
             text = json.dumps(list(self._series.values()), ensure_ascii=False)
             with suppress(OSError):  # the folder goes with the server's unit
                 write_durably(self._file, text, only_writer=True, sync=False)
+
+    def _new_refusals(self) -> Iterator[tuple[str, str, int]]:
+        """The cause, the role or database, and how many."""
+        for line in self._log.new_lines():
+            if match := re.search(_BY_POOLER, line):
+                yield match[2], match[3], int(match[1])
+                continue
+            for cause, pattern in _REFUSALS.items():
+                if match := re.search(pattern, line):
+                    yield cause, match[1], 1

@@ -61,6 +61,7 @@ START_FILES = (CONFIGURATION, START, START_LOGINS)
 """Those with values that only a new process takes up."""
 
 SUPERVISOR, KEEPER = f"{SCRIPTS}/pgbouncer-supervisor.py", f"{SCRIPTS}/pgbouncer-keeper.py"
+REFUSALS = f"{SCRIPTS}/pgbouncer-refusals.py"
 
 FIXED = "1.26.1 or newer, or Debian's 1.18.0-1+deb12u2 or 1.24.1-1+deb13u3"
 """What `agent/pooler/release.sh` accepts."""
@@ -148,6 +149,7 @@ def pooler_software(
         "pooler/pgbouncer-logins.sh.j2",
         service=SERVICE,
         supervised=bool(supervisor),
+        refusals=shlex.join((python(context.facts), "-IS", path(REFUSALS))),
         psql=binary("psql") if local else "psql",
         address=address,
         port=port,
@@ -165,6 +167,7 @@ def pooler_software(
     if supervisor:
         scripts.append(File(SUPERVISOR, agent.source("pooler/supervisor.py"), mode=0o644))
         scripts.append(File(KEEPER, agent.source("pooler/keeper.py"), mode=0o644))
+        scripts.append(File(REFUSALS, agent.source("pooler/refusals.py"), mode=0o644))
         scripts = [replace(one, on_change=OnChange.RELOAD) for one in scripts]
         scripts.append(_password_check(address, waiting_port or port, user))
     password = quote_ident(unambiguous(password))
