@@ -2,8 +2,10 @@
 
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -11,12 +13,15 @@ from typing import Any
 import pytest
 import yaml
 
+from pgstead.agent.alerts.snapshot_alerts import SnapshotAlerts
 from pgstead.clients.etcd import EtcdClient, EtcdError, alarms, encoded
+from pgstead.modules.etcd_server.backup import HOME, SCRIPT
 from support.backups import backed_up
 from support.debian import programs
 from support.members import kill, mains, members, opened
 from support.s3 import answering
 from support.stack import Stack, stack_in
+from support.webhook import webhook
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -303,7 +308,25 @@ def passwords(stack: Stack) -> Any:
     return yaml.safe_load(stack.file.read_text())["passwords"]
 
 
-def test_a_failed_snapshot_is_told(stack: Stack) -> None:
+def sender(stack: Stack, machine: str, folder: Path, url: str) -> SnapshotAlerts:
+    """What runs on that member on the other platforms."""
+    (folder / machine).mkdir()
+    own, script = stack.machine(machine), folder / machine / "script"
+    user = f"runuser -u {(own / HOME.lstrip('/')).owner()} --" if os.geteuid() == 0 else ""
+    script.write_text(f'cd / && exec {user} /bin/sh {own}{SCRIPT} "$@"')
+    return SnapshotAlerts(
+        {
+            "stack": "shop",
+            "recipient": {"webhook": url},
+            "machine": machine,
+            "cluster": "keys",
+            "folder": str(folder / machine),
+            "repositories": {"": {"script": str(script), "interval": 3600}},
+        }
+    )
+
+
+def test_a_failed_snapshot_is_told(stack: Stack, tmp_path: Path) -> None:
     repository = stack.root / "backups"
     mode = repository.stat().st_mode
     repository.chmod(0)  # as good as away for the servers' user
@@ -313,8 +336,23 @@ def test_a_failed_snapshot_is_told(stack: Stack) -> None:
     finally:
         repository.chmod(mode)
     assert any("the last one failed" in one for one in stack.status()["problems"])
-    stack.run("backup", str(stack.file))
-    assert stack.status()["whole"]
+    with webhook() as hook:
+        senders = [sender(stack, machine, tmp_path, hook.url) for machine in MEMBERS]
+
+        def sent(after: float) -> list[tuple[str, str]]:
+            """By all members, about what lasts for two minutes."""
+            hook.posted.clear()
+            for one in senders:
+                for moment in (time.time() + after, time.time() + after + 120):
+                    one.teller.clock = partial(float, moment)
+                    one.tell(one.problems())
+            return [(one["alert"], each["key"]) for one in hook.posted for each in one["problems"]]
+
+        assert sent(after=0) == [("problem", "shop:keys:backups:failed")]
+        stack.run("backup", str(stack.file))
+        assert stack.status()["whole"]
+        assert sent(after=300) == [("over", "shop:keys:backups:failed")]
+        assert sent(after=3 * 3600) == [("problem", "shop:keys:backups:late")]
 
 
 @pytest.mark.exhaustive

@@ -26,7 +26,9 @@ from pgstead.clusters import agents
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.machine import File, path
+from pgstead.modules.agent.snapshot_alerts import sends_snapshot_alerts
 from pgstead.modules.agent.software import NOTES
+from pgstead.modules.etcd_server.backup import HOME
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user
 
@@ -39,11 +41,12 @@ COPY_SECONDS = 5.0
 
 @dataclass(frozen=True, slots=True)
 class MachineSender:
-    """A machine that sends on its own: a standalone server's agent, or the machine `alerts`."""
+    """A machine that sends on its own, as `user`: a standalone server, etcd's, or `alerts`."""
 
     platform: Platform
     name: str
     file: str = f"{NOTES}/{ALERT_NOTES}"
+    user: str = "postgres"
 
     @property
     def machines(self) -> tuple[str, ...]:
@@ -68,7 +71,7 @@ class MachineSender:
             yield
         finally:
             with suppress(PgsteadError):
-                self.platform.reach(self.name).run(as_user("postgres", ("rm", "-f", path(place))))
+                self.platform.reach(self.name).run(as_user(self.user, ("rm", "-f", path(place))))
 
     def note_events(self, events: str) -> None:
         """Leave what a command has done, as JSON. Raises `PgsteadError`."""
@@ -77,7 +80,7 @@ class MachineSender:
     def _leave(self, name: str, content: str) -> str:
         """Write a file beside the notes, and give its path."""
         place = f"{self.file.rpartition('/')[0]}/{name}"
-        self.platform.reach(self.name).push(File(place, content, mode=0o600, owner="postgres"))
+        self.platform.reach(self.name).push(File(place, content, mode=0o600, owner=self.user))
         return place
 
 
@@ -155,4 +158,13 @@ def senders(platform: Platform, groups: Groups) -> list[Sender]:
     return [
         *(ClusterSender(platform, one, agents.etcd_of(groups, one)) for one in scopes),
         *(MachineSender(platform, name) for name in groups.standalone if name in able),
+    ]
+
+
+def snapshot_senders(platform: Platform, groups: Groups) -> list[MachineSender]:
+    """The members of standalone etcd clusters, which send only the alerts about their snapshots."""
+    return [
+        MachineSender(platform, name, f"{HOME}/{ALERT_NOTES}", "etcd")
+        for name, machine in groups.machines.items()
+        if sends_snapshot_alerts(machine)
     ]

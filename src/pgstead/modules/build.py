@@ -18,6 +18,7 @@ from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.agent.alerts import heartbeat_warnings
+from pgstead.modules.agent.snapshot_alerts import snapshot_alerts_software
 from pgstead.modules.agent.software import agent_software, hook_settings, left_out
 from pgstead.modules.agent.tasks import Site
 from pgstead.modules.authorities import shared_with_roles, with_internal
@@ -147,6 +148,9 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
         made.append(_built(stack, module, resolver, parsed, own))
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
     built = _with_agents(without_heartbeat(stack, context.closed), built, context, former)
+    built = [
+        one.with_software(snapshot_alerts_software(stack, one.machine, context)) for one in built
+    ]
     machines = [one.machine for one in built]
     built = [one.with_software(on_call_software(stack, one, machines, context)) for one in built]
     built = [

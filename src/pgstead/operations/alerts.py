@@ -7,6 +7,7 @@ import secrets
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from pgstead.agent.alerts.delivery import DELIVERY_SECONDS, Recipient, resolve_listed
@@ -15,13 +16,22 @@ from pgstead.agent.alerts.notifier import Notes, request_for_test
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.health.finding import Finding
 from pgstead.alerts.sender import send
-from pgstead.alerts.senders import TEST_SECONDS, ClusterSender, Sender, senders
+from pgstead.alerts.senders import (
+    TEST_SECONDS,
+    ClusterSender,
+    MachineSender,
+    Sender,
+    senders,
+    snapshot_senders,
+)
 from pgstead.clusters import agents
 from pgstead.clusters.agents import etcd_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.groups import PatroniScope
 from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.modules.agent.alerts import recipient_of
+from pgstead.modules.agent.snapshot_alerts import SERVICE as SNAPSHOT_ALERTS
+from pgstead.modules.agent.snapshot_alerts import unwatched_warnings
 from pgstead.operations.session import Session, open_session
 from pgstead.redaction import redact
 from pgstead.waiting import wait
@@ -46,8 +56,13 @@ def tested(session: Session) -> list[str]:
     """
     there, stack = recipient(session), session.stack.name
     session.must_exist()
-    if found := _senders(session):
-        return [line for one in found for line in _tested_by(session, one, there)]
+    found = [(one, there) for one in _senders(session)]
+    found += ((one, replace(there, heartbeat=None)) for one in _snapshot_senders(session))
+    if found:
+        lines = [line for one, its in found for line in _tested_by(session, one, its)]
+        if there.heartbeat and not _senders(session):
+            lines.append(f"no agent of {stack} calls the heartbeat URL")
+        return [*lines, *unwatched_warnings(session.stack, session.machines, session.file)]
     if not there.listens:
         raise NotReady(f"no agent of {stack} calls the heartbeat URL; only a sentinel would")
     said = send(there, stack, trial_alert(stack, time.time()))
@@ -101,10 +116,17 @@ def _senders(session: Session) -> list[Sender]:
     return senders(session.platform, session.groups)
 
 
+def _snapshot_senders(session: Session) -> list[MachineSender]:
+    return snapshot_senders(session.platform, session.groups)
+
+
 def _is_set_up(session: Session, sender: Sender) -> bool:
     recorded = session.state.recorded()
     if session.platform.kind == "local":
         return f"machine.{sender.name}" in recorded
+    if sender in _snapshot_senders(session):
+        known = recorded.get(f"machine.{sender.name}")
+        return known is not None and bool(known.values.get(f"service:{SNAPSHOT_ALERTS}"))
     return any(agents.has_agent(recorded, one) for one in sender.machines)
 
 
@@ -175,16 +197,27 @@ def condition(session: Session) -> tuple[str, tuple[Finding, ...]]:
     """When the last alert was sent, in words, and why none can be sent now."""
     there, each = recipient(session), _senders(session)
     found = [notes for one in each if _is_set_up(session, one) and (notes := one.notes())]
+    of_snapshots = [notes for one in _snapshot_senders(session) if (notes := one.notes())]
     if not found and session.platform.kind != "local":
         with suppress(OSError):
             found = [Notes.parse(notes_of(session).read_text(encoding="utf-8"))]
-        if not found and any(_is_set_up(session, one) for one in each):
-            return f"no agent has reported on alerts; `pgstead up {session.file}` sets them up", ()
         if not found:
-            until = f"until `pgstead up {session.file}` has set up agents, " if each else ""
-            return f"{until}alerts are sent only while {_sentinel(session)} runs", ()
+            return _without_agents(session, each), _unsent(of_snapshots)
+    found += of_snapshots
     sent = max((one.sent for one in found), default=0.0)
     last = f"the last alert was sent on {shown(sent)}" if sent else "no alert was sent yet"
+    return last if there.listens else "only a heartbeat is sent", _unsent(found)
+
+
+def _without_agents(session: Session, each: Sequence[Sender]) -> str:
+    if any(_is_set_up(session, one) for one in each):
+        return f"no agent has reported on alerts; `pgstead up {session.file}` sets them up"
+    until = f"until `pgstead up {session.file}` has set up agents, " if each else ""
+    but = ", except for snapshots" if _snapshot_senders(session) else ""
+    return f"{until}alerts are sent only while {_sentinel(session)} runs{but}"
+
+
+def _unsent(found: Sequence[Notes]) -> tuple[Finding, ...]:
     problems = (
         *(
             f"alerts cannot be sent since {shown(one.failing)}: {one.failure}"
@@ -198,5 +231,4 @@ def condition(session: Session) -> tuple[str, tuple[Finding, ...]]:
         ),
         *(f"the heartbeat is not accepted: {one.heartbeat}" for one in found if one.heartbeat),
     )
-    sending = last if there.listens else "only a heartbeat is sent"
-    return sending, tuple(Finding(redact(text), "alerts") for text in problems)
+    return tuple(Finding(redact(text), "alerts") for text in problems)

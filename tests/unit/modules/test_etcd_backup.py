@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.machine import Machine, OnChange
+from pgstead.modules.agent.snapshot_alerts import sends_snapshot_alerts, unwatched_warnings
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.etcd_server.backup import SERVICE
-from pgstead.spec import from_tree
+from pgstead.spec import Stack, from_tree
 from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
@@ -23,15 +24,20 @@ S3 = {
 }
 
 
-def machines(modules: Tree, backup: Tree | None) -> dict[str, Machine]:
+def stack_of(modules: Tree, backup: Tree | None, **others: Tree) -> Stack:
     tree = {
         "name": "unit",
         "platform": {"kind": "memory"},
         "certificate_authorities": {"ca": {}},
         "modules": modules,
         **({} if backup is None else {"backup": backup}),
+        **others,
     }
-    stack = from_tree(tree, folder=Path("/nowhere"), environ={})
+    return from_tree(tree, folder=Path("/nowhere"), environ={})
+
+
+def machines(modules: Tree, backup: Tree | None, **others: Tree) -> dict[str, Machine]:
+    stack = stack_of(modules, backup, **others)
     backups = None if stack.backup is None else Backups(stack.backup, "/backups/unit")
     context = Context(Facts("memory"), FakeMaterials(), backups=backups)
     return {one.name: one for one in build(stack, context).machines}
@@ -49,8 +55,8 @@ def takes_snapshots(machine: Machine) -> bool:
     return SERVICE in [one.name for one in machine.software.services]
 
 
-def test_only_a_cluster_that_no_patroni_uses_has_snapshots(etcd: Tree, patroni: Tree) -> None:
-    other = {
+def standalone(etcd: Tree) -> Tree:
+    return {
         **etcd,
         "name": "keys-1",
         "ip": "10.1.0.9",
@@ -59,6 +65,28 @@ def test_only_a_cluster_that_no_patroni_uses_has_snapshots(etcd: Tree, patroni: 
             "initial_members": [{"name": "keys-1", "ip": "10.1.0.9"}],
         },
     }
+
+
+def test_its_members_send_alerts_about_snapshots_and_plan_tells_of_the_rest(
+    etcd: Tree, patroni: Tree
+) -> None:
+    def planned(modules: Tree, backup: Tree | None, **alerts: Tree) -> tuple[list[str], list[str]]:
+        made = list(machines(modules, backup, **alerts).values())
+        warnings = unwatched_warnings(stack_of(modules, backup, **alerts), made, Path("FILE"))
+        return [one.name for one in made if sends_snapshot_alerts(one)], list(warnings)
+
+    cluster, keys = {"etcd": etcd, "postgres": patroni}, {"keys": standalone(etcd)}
+    backup, alerts = {"repository": {"folder": "/srv/backups"}}, {"webhook": "https://example.org"}
+    words = "no agent watches keys-1: alerts about that are sent only while `pgstead sentinel FILE`"
+    for modules in (keys, cluster | keys):
+        senders, warnings = planned(modules, backup, alerts=alerts)
+        assert (senders, warnings) == (["keys-1"], [f"{words} runs, except for snapshots"])
+    assert planned(keys, None, alerts=alerts) == ([], [f"{words} runs"])
+    assert planned(cluster, backup, alerts=alerts) == planned(keys, backup) == ([], [])
+
+
+def test_only_a_cluster_that_no_patroni_uses_has_snapshots(etcd: Tree, patroni: Tree) -> None:
+    other = standalone(etcd)
     modules = {"etcd": etcd, "keys": other, "postgres": patroni}
     made = machines(modules, {"repository": {"folder": "/srv/backups"}})
     assert not takes_snapshots(made["etcd-1"])

@@ -124,6 +124,7 @@ def test_status_tells_once_of_an_alertmanager_that_refuses(
     )
     session: Any = SimpleNamespace(stack=stack, platform=platform, client_folder=tmp_path)
     monkeypatch.setattr(alerts, "_senders", lambda _: [])
+    monkeypatch.setattr(alerts, "_snapshot_senders", lambda _: [])
     alerts.notes_of(session).write_text(notes.text)
     (problem,) = alerts.condition(session)[1]
     assert problem.startswith(start)

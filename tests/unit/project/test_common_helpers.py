@@ -28,6 +28,7 @@ RULES = {
         {
             "agent/backups/storage.py": "the pause before a request is repeated",
             "agent/backups/take.py": "it waits for as long as another backup takes",
+            "agent/alerts/snapshot_alerts.py": "the rounds of a service",
             "agent/daemon/main.py": "the rounds of a service",
             "agent/daemon/tasks.py": "the rounds of a service",
             "agent/drills/local_clients.py": "the pace of a workload",

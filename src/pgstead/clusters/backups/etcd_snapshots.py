@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from functools import partial
 
 from pgstead.agent.backups.repository_names import backups_title
 from pgstead.agent.health.backups import backup_finding
 from pgstead.agent.health.finding import Finding
+from pgstead.agent.health.snapshots import (
+    SnapshotFacts,
+    last_failure,
+    script_reason,
+    snapshot_findings,
+    taken_at,
+    unlisted_words,
+)
 from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import roles
@@ -26,9 +32,6 @@ from pgstead.waiting import waiting_for
 
 LONGEST = 3600.0
 """Seconds for a snapshot of the largest etcd, of 8 GiB, to be taken or restored."""
-
-FIRST = 15 * 60
-"""Seconds after which the first snapshot is late. It is begun once etcd has a key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,14 +86,10 @@ def call(
     script = path(named_for(repository, SCRIPT))
     done = session.platform.reach(machine).run(("/bin/sh", script, *words), timeout=seconds)
     if done.code != 0:
-        raise NotReady(f"{machine}: {_reason(done.stderr or done.stdout) or f'exit {done.code}'}")
+        raise NotReady(
+            f"{machine}: {script_reason(done.stderr or done.stdout) or f'exit {done.code}'}"
+        )
     return done.stdout
-
-
-def _reason(said: str) -> str:
-    """The last words; etcd's tools tell in JSON what they do before."""
-    lines = [line.strip() for line in said.splitlines()]
-    return "; ".join([line for line in lines if line and not line.startswith("{")][-2:])
 
 
 def take(
@@ -133,22 +132,17 @@ def look(session: StackView, cluster: EtcdCluster, repository: str = "") -> Snap
     """The snapshots of a cluster, as the first of its machines that answers tells of them."""
     said: list[str] = []
     taken: tuple[Snapshot, ...] | None = None
-    failures: list[tuple[float, str]] = []
+    failures: list[str] = []
     for machine in cluster.members:
         try:
             if taken is None:
                 taken = parse(call(session, machine, "names", repository=repository))
-            at, _, words = call(session, machine, "failed", repository=repository).partition("\n")
+            failures.append(call(session, machine, "failed", repository=repository))
         except PgsteadError as error:
             said.append(error.message)
-        else:
-            failures += [(float(at), _reason(words))] if at else []
     if taken is None:
-        title = backups_title(cluster.name, repository)
-        raise NotReady(f"the snapshots of {title} cannot be listed: {'; '.join(said)}")
-    # A member that led once may have failed before another one succeeded.
-    since, failed = max(failures, default=(0.0, ""))
-    failed = failed if not taken or since > taken[-1].end else ""
+        raise NotReady(unlisted_words(cluster.name, repository, "; ".join(said)))
+    failed = last_failure(failures, taken[-1].end if taken else 0.0)
     return Snapshots(cluster.name, taken, failed, repository)
 
 
@@ -158,7 +152,7 @@ def parse(text: str) -> tuple[Snapshot, ...]:
         Snapshot(
             label=label,
             kind="snapshot",
-            end=datetime.strptime(label[:16], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp(),
+            end=taken_at(label),
             stored=int(size),
             revision=int(label[17:]),
         )
@@ -172,17 +166,16 @@ def condition(session: StackView, settings: Backup) -> tuple[tuple[str, ...], tu
     problems: list[Finding] = []
     for cluster in clusters(session):
         for found in _look_at_each(session, cluster, None):
-            name = f"backups of {backups_title(cluster.name, found.repository)}"
-            problem = partial(backup_finding, cluster.name, found.repository)
+            repository, newest = found.repository, found.taken[-1].end if found.taken else 0.0
             if found.error:
-                problems.append(problem(found.error))
+                problems.append(backup_finding(cluster.name, repository, found.error))
                 continue
-            sentences.append(f"{name}: {_in_words(found)}")
-            own = settings.of_each_repository().get(found.repository, settings)
-            problems += (problem(f"{name}: {words}", what) for what, words in _wrong(found, own))
-            if not (found.taken or found.failed) and _age(session, cluster) > FIRST:
-                words = "there is none, although etcd has data; `pgstead backup` shows why"
-                problems.append(problem(f"{name}: {words}", "late"))
+            title = backups_title(cluster.name, repository)
+            sentences.append(f"backups of {title}: {_in_words(found)}")
+            own = settings.of_each_repository().get(repository, settings)
+            age = 0 if newest or found.failed else _age(session, cluster)
+            facts = SnapshotFacts(cluster.name, repository, newest, found.failed, age)
+            problems += snapshot_findings(facts, seconds(own.incremental), time.time())
     return tuple(sentences), tuple(problems)
 
 
@@ -200,11 +193,3 @@ def _in_words(found: Snapshots) -> str:
     number = len(found.taken)
     many = f"{number} snapshots" if number > 1 else "a snapshot"
     return f"{many} of etcd, the last one taken on {shown(found.taken[-1].end)}"
-
-
-def _wrong(found: Snapshots, settings: Backup) -> Iterator[tuple[str, str]]:
-    """What is wrong: a word that stays the same, and a sentence."""
-    if found.failed:
-        yield "failed", f"the last one failed: {found.failed}"
-    elif found.taken and time.time() - found.taken[-1].end > 2 * seconds(settings.incremental):
-        yield "late", f"the last one was taken on {shown(found.taken[-1].end)}"

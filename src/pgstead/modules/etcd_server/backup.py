@@ -53,14 +53,14 @@ def snapshot_software(context: Context, member: EtcdMember, access: EtcdAccess |
         ),
     )
     each = (
-        _for_repository(name, backups, member, has_login=bool(login))
+        _for_repository(context, name, backups, member, has_login=bool(login))
         for name, backups in repositories.items()
     )
     return combine(shared, *each)
 
 
 def _for_repository(
-    name: str, backups: Backups, member: EtcdMember, *, has_login: bool
+    context: Context, name: str, backups: Backups, member: EtcdMember, *, has_login: bool
 ) -> Software:
     """Each repository gets snapshots of its own, so that none waits for the other."""
     settings, place = backups.settings, _place(backups, member.cluster)
@@ -91,6 +91,7 @@ def _for_repository(
                 keep=seconds(settings.keep),
                 minutes=seconds(settings.incremental) // MINUTE,
                 pause=PAUSE,
+                reachable=not context.unreachable,  # elsewhere a change replaces the machine
             ),
         ),
         services=(

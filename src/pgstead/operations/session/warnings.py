@@ -16,6 +16,7 @@ def stack_warnings(session: Session) -> Iterator[str]:
     """All warnings but those that an operation adds with `Session.warn`, in the order shown."""
     from pgstead.clusters import balancer  # noqa: PLC0415 - start-up time
     from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
+    from pgstead.modules.agent.snapshot_alerts import unwatched_warnings  # noqa: PLC0415 - as above
 
     has_placeholders = session.stand_ins and session.stand_ins.reason
     if earlier_file := session.earlier_file:
@@ -32,6 +33,7 @@ def stack_warnings(session: Session) -> Iterator[str]:
     yield from former_names.warnings(session.stack, session.file, session.client_folder.parent)
     yield from session.stack.warnings
     yield from session.blueprint.warnings
+    yield from unwatched_warnings(session.stack, session.blueprint.machines, session.file)
     yield from left_behind(session.blueprint.machines, session.state.recorded())
     yield from session.materials.warnings()
     if not has_placeholders:
