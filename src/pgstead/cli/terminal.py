@@ -55,8 +55,7 @@ def say(title: str) -> None:
 def print_json(document: Any) -> None:
     """Print one JSON document on standard output."""
     escaped = sys.stdout.encoding != "utf-8"  # which JSON must be (RFC 8259); ASCII is, too
-    json.dump(document, sys.stdout, indent=2, ensure_ascii=escaped, default=str)
-    sys.stdout.write("\n")
+    sys.stdout.write(json.dumps(document, indent=2, ensure_ascii=escaped, default=str) + "\n")
 
 
 def warn(warnings: tuple[str, ...] | list[str]) -> None:

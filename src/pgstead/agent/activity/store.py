@@ -154,6 +154,8 @@ class Store:
         for start, period in self._rows(_HOURS, since, until - HOUR + 1):
             if position < start:
                 total.add(self.minutes(position, start).coarser(MINUTE))
+            total.slots.update(period.slots)  # no other row has them
+            period.slots = {}
             total.add(period)
             position = start + HOUR
         total.add(self.minutes(position, until).coarser(MINUTE))

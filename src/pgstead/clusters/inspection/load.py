@@ -284,11 +284,12 @@ def merged(
         total.add(period)
     seconds = sum(total.waits.values())
     statements = sorted(total.statements.items(), key=lambda item: -item[1].weight)[:limit]
-    blockers = (
-        _blocker(machine, key, blocking)
+    blockers = [
+        (machine, key, blocking)
         for machine, period in periods.items()
         for key, blocking in period.blockers.items()
-    )
+    ]
+    blockers.sort(key=lambda entry: -entry[2].waited)
     peaks = [(machine, peak) for machine, report in reports.items() for peak in report["peaks"]]
     highest = sorted(peaks, key=lambda item: -item[1]["rank"])[:MOST_PEAKS]
     written = min(span.until, now - _UNWRITTEN)
@@ -302,7 +303,7 @@ def merged(
             for wait, count in largest(total.waits, limit).items()
         ),
         statements=tuple(_statement(text, usage, seconds, periods) for text, usage in statements),
-        blockers=tuple(sorted(blockers, key=lambda blocker: -blocker.waited)[:limit]),
+        blockers=tuple(_blocker(*entry) for entry in blockers[:limit]),
         clients=_clients(largest(total.clients, limit)),
         members=tuple(
             _member(machine, period, _gaps(reports[machine]["gaps"], written, now))
