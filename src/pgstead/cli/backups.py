@@ -452,10 +452,10 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
     for one in done:
         but = f", but without database {', '.join(one.invalid)}" if one.invalid else ""
         out().print(f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s{but}")
-        if one.kept:
-            out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
         if one.reached:
             out().print(f"It has every commit up to {one.reached.astimezone():%F %T %Z}.")
+        if one.kept:
+            out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
 
 
 def restore_point(

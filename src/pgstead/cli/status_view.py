@@ -80,7 +80,10 @@ def _kept(seen: Condition) -> Iterator[str]:
     for place in seen.kept:
         yield f"old data in {place}; delete it when you no longer need it"
     for place in seen.discarded_wal:
-        yield f"discarded WAL in {place}; it may hold commits that the leader lacks"
+        yield (
+            f"discarded WAL in {place}; it may hold commits that a failover or a restore undid at"
+            " the time in that name"
+        )
 
 
 def _agents(status: Status) -> Iterator[Text]:

@@ -112,6 +112,9 @@ def test_a_blocker_has_the_state_of_most_of_its_time(tmp_path: Path) -> None:
     assert (blocker.state, blocker.statement) == ("idle in transaction", "select ?")
     assert blocker.other_statements == ("update a",)
     assert "waited for it, and held up others: alter" in printed(load)
+    page = view.load_page(FACTS, ChosenRange(), Past(load))
+    assert "one of its statements:" in page
+    assert "<code>alter</code>" in page
 
 
 def test_a_wait_that_slows_many_statements_a_little_is_a_peak(tmp_path: Path) -> None:

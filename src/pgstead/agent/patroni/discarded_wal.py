@@ -59,8 +59,8 @@ def keep_discarded_wal(programs: str, data: str, leader: LeaderWal | None, cause
     start = f" from {format_lsn(starts[wanted[0].name])} on" if starts else ""
     part = "" if kept == wanted else f" ({len(kept)} of {len(wanted)} segments fit)"
     message = (
-        f"{cause} discards its WAL{start}, which may hold commits that the leader lacks; it is kept"
-        f" for {KEPT_DAYS} days in {folder}{part}"
+        f"{cause} discards its WAL{start}, which may hold commits that a failover or a restore has"
+        f" undone; it is kept for {KEPT_DAYS} days in {folder}{part}"
     )
     write_durably(folder / _ABOUT, json.dumps({"text": message}))
     return message
