@@ -50,6 +50,15 @@ datname, usename, coalesce(nullif(application_name, ''), nullif(backend_type, 'c
 left(query, {LONGEST_QUERY}), octet_length(query), xact_start
 """
 
+_BLOCKERS = f"""
+prepare blockers (int[]) as
+with queue as materialized (
+  select pid, pg_blocking_pids(pid) as blockers from unnest($1) as pid)
+select array_to_string(blockers, ' '), {_COLUMNS} from pg_stat_activity left join queue using (pid)
+ where pid in (select unnest(blockers || pid) from queue);
+"""
+"""The waiting sessions and their blockers in one query, since a blocker may be about to commit."""
+
 _PREPARE = f"""
 prepare sample as
 select pg_is_in_recovery(), active.* from (select) as server left join (
@@ -63,14 +72,6 @@ select current_setting('max_connections')::int - count(*),
   from pg_stat_activity where backend_type = 'client backend'
 """
 """WAL senders, and workers that wait for work or pause on purpose, are active but no load."""
-
-_BLOCKERS = f"""
-with queue as materialized (
-  select pid, pg_blocking_pids(pid) as blockers from unnest(array[{{waiting}}]) as pid)
-select array_to_string(blockers, ' '), {_COLUMNS} from pg_stat_activity left join queue using (pid)
- where pid in (select unnest(blockers || pid) from queue)
-"""
-"""The waiting sessions and their blockers in one query, since a blocker may be about to commit."""
 
 
 class SampledSession(NamedTuple):
@@ -149,7 +150,7 @@ class SessionSampler:
             raise
 
     def _prepare(self) -> None:
-        free, tracked_bytes = map(int, self._rows(READ_ONLY + _PREPARE)[0])
+        free, tracked_bytes = map(int, self._rows(READ_ONLY + _BLOCKERS + _PREPARE)[0])
         if free < _LEFT_FREE:
             self.close()
             raise SqlError("the server's last connections are left to others")
@@ -170,7 +171,7 @@ class SessionSampler:
             for session in waiting
         }
         asked = list(dict.fromkeys((*oldest.values(), *models)))[:_MOST_ASKED]
-        rows = self._rows(_BLOCKERS.format(waiting=", ".join(asked)))
+        rows = self._rows(f"execute blockers (array[{', '.join(asked)}])")
         blocked_by = {row[1]: row[0].split() for row in rows if row[0]}
         sessions = {row[1]: SampledSession(*row[1:]) for row in rows}
         if any(_PREPARED.pid in pids for pids in blocked_by.values()):
