@@ -27,6 +27,10 @@ from support.activity import crowded_minute
 
 IDLE_SECONDS, PHASE_SECONDS, PAIRS, CLIENTS = 60, 2, 15, 16
 
+CATCH_UP_SECONDS = 0.25
+"""Precede each phase. A continued sampler first does what fell due while it was stopped, and that
+would charge half of the time with the copies and readings of all of it."""
+
 
 def processor_seconds(pid: int) -> float:
     """Of all its threads. The ticks of /proc/PID/stat are too coarse for so little."""
@@ -86,6 +90,7 @@ def pgbench_round(member: Member, uri: str) -> tuple[float, float]:
                 is_sampled = phase % 4 in (0, 3)
                 for sampler in member.samplers:
                     (sampler.resume if is_sampled else sampler.suspend)()
+                time.sleep(CATCH_UP_SECONDS)
                 first, began = position()
                 time.sleep(PHASE_SECONDS)
                 last, ended = position()
@@ -97,7 +102,8 @@ def pgbench_round(member: Member, uri: str) -> tuple[float, float]:
                 sampler.resume()
     sampled, unsampled = (done[key] / took[key] for key in (True, False))
     note(f"pgbench: {sampled:.0f} tps with the sampling, {unsampled:.0f} without")
-    return 100 * (1 - sampled / unsampled), 100 * (member.used() - before) / took[True]
+    running = took[True] + PAIRS * CATCH_UP_SECONDS
+    return 100 * (1 - sampled / unsampled), 100 * (member.used() - before) / running
 
 
 def fill_week(file: Path) -> None:
@@ -123,13 +129,15 @@ def week_measures(file: Path, member: Member, rounds: int) -> list[Measure]:
         (own,) = {found.path for found in sampler.open_files() if found.path.endswith(".sqlite")}
         with closing(sqlite3.connect(week)) as source, closing(sqlite3.connect(own)) as target:
             source.backup(target)
-    argv = [PGSTEAD, "inspect", "load", file, "--since", "7d", "--format", "json"]
-    runs = [seconds(argv) for _ in range(rounds)]
+    argv = [PGSTEAD, "inspect", "load", file, "--format", "json", "--since"]
+    pairs = [(seconds([*argv, "7d"]), seconds([*argv, "1m"])) for _ in range(rounds)]
+    runs, minutes = zip(*pairs, strict=True)
     if any(each["sampled_seconds"] < WEEK - HOUR for each in json.loads(runs[0][1])["members"]):
         raise SystemExit("the week was not read")
     size = week.stat().st_size / 2**20
     return [
         Measure("pgstead inspect load, a crowded week", tuple(took for took, _ in runs), limit=2.0),
+        Measure("pgstead inspect load, a minute", tuple(took for took, _ in minutes)),
         Measure("samples of a crowded week", (size,), "MB", MOST_BYTES / 2**20),
     ]
 
