@@ -70,7 +70,10 @@ def test_a_lock_is_found_afterwards_by_the_command_and_in_the_console(
     stack: Stack, connect: Connect
 ) -> None:
     leader = stack.leader()
-    holder = connect("billing", "begin", f"insert into sampled values ('{SECRET}') -- {SECRET}")
+    holder = connect("billing")
+    pid = holder.execute("select pg_backend_pid()").fetchall()[0][0]
+    holder.execute("begin")
+    holder.execute(f"insert into sampled values ('{SECRET}') -- {SECRET}".encode())
     migration = connect("migrate", "begin")
     migration.pgconn.send_query(b"lock sampled")
     queued = "select from pg_locks where relation = 'sampled'::regclass and not granted"
@@ -81,8 +84,9 @@ def test_a_lock_is_found_afterwards_by_the_command_and_in_the_console(
         wait(
             lambda: (
                 any(
-                    peak.blocker and peak.blocker.waited > peak.blocker.client.seconds > 4
+                    peak.blocker.waited > peak.blocker.client.seconds > 4
                     for peak in library.load(since="1 hour ago", machine=leader).peaks
+                    if peak.blocker and peak.blocker.pid == pid
                 )
                 or None
             ),
@@ -90,7 +94,6 @@ def test_a_lock_is_found_afterwards_by_the_command_and_in_the_console(
             interval=(2, 2),
             what="the lock to be sampled",
         )
-    pid = holder.execute("select pg_backend_pid()").fetchall()[0][0]
     holder.close()
     migration.close()
 
@@ -123,7 +126,7 @@ def the_lock_is_found_without_the_leaders_own_samples(stack: Stack, leader: str,
         return load if any(each["pid"] == pid for each in load["blockers"]) else None
 
     load = wait(from_the_copy, deadline=120, interval=(5, 5), what="a standby's copy")
-    assert {each["machine"] for each in load["blockers"]} == {leader}
+    assert {each["machine"] for each in load["blockers"] if each["pid"] == pid} == {leader}
     assert load["unanswered"] == []
     assert any(f"the samples of {leader} cannot be read" in note for note in load["notes"])
 
