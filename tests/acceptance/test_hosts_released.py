@@ -83,6 +83,7 @@ def test_up_moves_the_agents_over_and_restarts_no_database(own_folder: Path, up:
             ledger.goes_on()
             assert ledger.errors == []
 
+            stack.run("backup")
             for host in lab.hosts.values():
                 launchers = shell(host, f"cd {PROGRAMS}; grep -l agent/{VERSION} *.py").split()
                 assert {"agent.py", "backups.py", "exporter.py", *HOOKS} <= set(launchers)
@@ -90,7 +91,6 @@ def test_up_moves_the_agents_over_and_restarts_no_database(own_folder: Path, up:
                 reloaded = shell(host, "systemctl show -p ExecReload '*_agent.service'")
                 assert re.search(r"pid=[1-9]", reloaded), reloaded
                 assert "postgres-" in shell(host, "pgstead-host status")
-            stack.run("backup")
             await_ready(stack)
             leader_and_host(lab, stack)[1].power_off()
             ledger.goes_on(rows=10)

@@ -27,7 +27,7 @@ from pgstead.agent.health.facts import (
     Reported,
     Unknown,
 )
-from pgstead.agent.health.finding import PROBLEM, WARNING, Finding
+from pgstead.agent.health.finding import PROBLEM, WARNING, Finding, stored_finding
 from pgstead.agent.health.limits import A_DAY, USUAL_BACKUPS
 from pgstead.agent.health.problems import NO_STANDBY, Disk
 from pgstead.agent.health.records import joined_facts, recorded, replayed
@@ -205,6 +205,14 @@ def test_the_lack_of_any_backup_is_a_warning_unless_its_cause_is_known(
     empty = replace(backups, state={**backups.state, "taken": (), **state}, **changes)
     judged = judge(replace(HEALTHY, backups=(empty,)))
     assert {subject: finding.severity for subject, finding in judged.items()} == subjects
+
+
+def test_a_backup_that_is_seen_ends_an_agents_report_that_there_is_none() -> None:
+    earlier = Reported(stored_finding("shop backups none-yet", "none yet", WARNING), 50)
+    assert judge(replace(HEALTHY, reported=(earlier,))) == {}
+    assert list(judge(replace(HEALTHY, backups=(), reported=(earlier,)))) == [
+        "shop backups none-yet"
+    ]
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from typing import Any
 
 from pgstead.agent.backups.repository_names import FIRST
 from pgstead.agent.common.user_data import IS_WHOLE
-from pgstead.agent.health.backups import backup_findings
+from pgstead.agent.health.backups import backup_finding, backup_findings
 from pgstead.agent.health.checks import (
     CheckedServer,
     checks_failed,
@@ -32,6 +32,7 @@ from pgstead.agent.health.facts import (
 from pgstead.agent.health.finding import (
     AGENT_CHECK,
     DOWN,
+    NO_BACKUP,
     PROBLEM,
     STACK_STOPPED,
     TAKEOVER,
@@ -61,6 +62,7 @@ def findings(facts: Facts, limits: Limits | None = None) -> list[Finding]:
         *_resources(working, facts.file),
         *_agents(working, facts.file),
     ]
+    subjects: set[str] = set()  # those of which an agent's earlier report no longer counts
     if IS_WHOLE:
         if facts.machines and all(map(_is_switched_off, facts.machines)):
             hint = f"start it with `pgstead start {facts.file}`"
@@ -68,7 +70,8 @@ def findings(facts: Facts, limits: Limits | None = None) -> list[Finding]:
         own += _insides(working, facts.file)
         for backups in facts.backups:
             own += backup_findings(backups, (limits or {})[backups.repository or FIRST], facts.at)
-    subjects = {finding.subject for finding in own}
+            subjects.add(backup_finding(backups.target, backups.repository, "", NO_BACKUP).subject)
+    subjects.update(finding.subject for finding in own)
     if len(working) == len(facts.machines) and all(each.severity is not PROBLEM for each in own):
         subjects.add(FAST_FAILOVER)  # otherwise it cannot be judged, and an earlier report stands
         if not any(cluster.follows for cluster in facts.clusters):
