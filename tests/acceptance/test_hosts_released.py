@@ -15,6 +15,7 @@ from pgstead.agent.files.package_folder import version_of
 from pgstead.membership import API_PORT
 from pgstead.modules.patroni_server.release import TESTED, lock_of, requirement
 from pgstead.operations.agents import GUARD_OFFER
+from pgstead.waiting import wait
 from support.agent_steps.alerts import alerts_to
 from support.agent_steps.commands import await_ready
 from support.hosts.fixtures import hosts
@@ -45,6 +46,22 @@ PROGRAMS = "/var/lib/pgstead/shop/postgres-*/usr/local/lib/pgstead"
 
 def shell(host: Host, script: str) -> str:
     return host.run("sh", "-ec", script).stdout
+
+
+def healthy_status(host: Host) -> str:
+    """That release's first backup may fail on a lock, which an agent reports for a minute more."""
+
+    def ask() -> str | None:
+        done = host.run("pgstead-host", "status", code=None)
+        return None if done.returncode else done.stdout
+
+    return wait(
+        ask,
+        deadline=150,
+        interval=(5, 5),
+        what="no problem",
+        error=lambda: host.run("pgstead-host", "status", code=None).stdout,
+    )
 
 
 def postmaster(host: Host) -> str:
@@ -90,7 +107,7 @@ def test_up_moves_the_agents_over_and_restarts_no_database(own_folder: Path, up:
                 assert "lost_slots.py" not in shell(host, f"ls {PROGRAMS}")
                 reloaded = shell(host, "systemctl show -p ExecReload '*_agent.service'")
                 assert re.search(r"pid=[1-9]", reloaded), reloaded
-                assert "postgres-" in shell(host, "pgstead-host status")
+                assert "postgres-" in healthy_status(host)
             await_ready(stack)
             leader_and_host(lab, stack)[1].power_off()
             ledger.goes_on(rows=10)

@@ -159,7 +159,8 @@ def test_wal_is_dropped_only_for_the_one_that_stays_unavailable(
     assert segments <= archived(server, working)
     assert list(server.notes.rglob("hole")) == [notes(server, broken) / "hole"]
     subject = "main backups" if broken == "first" else "main backups-second"
-    assert set(alerts(server)) == {subject, f"{subject} hole"}
+    without_backup = f"main backups{'-second' * (working == 'second')} none-yet"
+    assert set(alerts(server)) == {subject, f"{subject} hole", without_backup}
     assert f"in the {broken} repository cannot be listed" in alerts(server)[subject]
 
     # The two change places: what is noted of the one that failed must not hit the other.
@@ -196,5 +197,5 @@ def test_a_repository_that_was_emptied_is_reported_and_set_up_again(server: Back
     assert "main backups emptied" in alerts(server)
     due = server.ask("look", running={}, ended={})
     server.ask(due["verb"], **due["request"])
-    assert alerts(server) == {}
+    assert set(alerts(server)) == {"main backups-second none-yet"}
     arrive(server, "first", write(server, 1))
