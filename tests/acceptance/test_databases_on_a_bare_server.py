@@ -551,6 +551,13 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
     }
     assert "since pg_hba.conf does not allow them" in seen["logins of role intern"]
     assert "10 logins of role far were refused" in seen["logins of role far"]
+    outside.sql("alter role pgbouncer password 'right'")
+    login = f"host={HOST} port={outside.port} dbname=postgres user=pgbouncer password=right"
+    with psycopg.connect(login, application_name="pgbouncer-logins") as follower:
+        assert "pooler logins" in {finding.key for finding in server.findings("logins")}
+        follower.execute("select pg_sleep(3)")
+        follower.execute("select")
+        assert "pooler logins" not in {finding.key for finding in server.findings("logins")}
     round_of_agent(-200)
     assert not server.findings("logins")
     outside.sql('drop role "o\'$$@x", far')

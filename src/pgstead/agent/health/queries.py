@@ -272,6 +272,8 @@ SELECT extract(epoch FROM now()) AS now,
   AS visited"""
 
 # A name that no role or database has is a stranger's guess, or a password in the wrong field.
+# The pooler's session that follows the passwords ends with an error, so one that lasts has its
+# rights. It lacks them for a while in the first `up`.
 _NOTED_QUERY = f"""
 SELECT ARRAY(SELECT series FROM (
   SELECT cause, name, count, last - first AS seconds, EXISTS (
@@ -282,7 +284,9 @@ SELECT ARRAY(SELECT series FROM (
       pg_read_file({SOCKET_FOLDER} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
     AS noted (cause text, name text, count int8, first float8, last float8),
     LATERAL (SELECT cause IN ('connect', 'closed') AS of_database) kind
-  WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND (cause = 'pooler'
+  WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND (cause = 'pooler' AND NOT EXISTS (
+      SELECT FROM pg_stat_activity WHERE usename = 'pgbouncer'
+        AND application_name = 'pgbouncer-logins' AND query_start > backend_start + interval '3 s')
     OR of_database AND name IN (SELECT datname FROM pg_database WHERE NOT datistemplate)
     OR NOT of_database AND name IN (SELECT rolname FROM pg_roles))
   ORDER BY count DESC) series) AS refusals,
