@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import sqlite3
-import threading
 import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
@@ -19,8 +17,9 @@ from pgstead.agent.activity.periods import MINUTE, period_from, records_as_json
 from pgstead.agent.activity.store import WEEK, Store, has_room, is_damage, remove_store
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.sql import SOCKET_FOLDER
-from pgstead.agent.daemon.libpq import SqlError, SqlSession, libpq_functions
+from pgstead.agent.daemon.libpq import SqlError
 from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.daemon.timed_session import ANSWER_SECONDS, TimedSession
 
 COPY_SECONDS = 10.0
 """Between two copies. Each is a login at the leader."""
@@ -29,10 +28,8 @@ COPIED_HOURS = 24
 
 _SHOWN_FILE, _SHOWN_MINUTES = ".pgstead-activity", 2
 
-_ANSWER_SECONDS = 5
-
 _QUERY = f"""
-SET statement_timeout = '{_ANSWER_SECONDS}s';
+SET statement_timeout = '{ANSWER_SECONDS}s';
 SELECT coalesce(pg_read_file({SOCKET_FOLDER} || '/{_SHOWN_FILE}', 0, 16777216, true), '{{}}')
 WHERE NOT pg_is_in_recovery()"""
 
@@ -40,27 +37,6 @@ WHERE NOT pg_is_in_recovery()"""
 def copy_of(file: str, machine: str) -> str:
     """The file with another machine's samples, beside the own `file`."""
     return f"{file}.of-{machine}.copy"
-
-
-class _TimedSession(SqlSession):
-    """A frozen server enforces no `statement_timeout`, and its kernel keeps the connection up."""
-
-    def rows(self, sql: str) -> list[list[str]]:
-        if self._handle is None:
-            self._open()
-        with socket.fromfd(libpq_functions().PQsocket(self._handle), 0, 0) as link:
-
-            def interrupt() -> None:
-                with suppress(OSError):  # the server has just ended the connection
-                    link.shutdown(socket.SHUT_RDWR)
-
-            deadline = threading.Timer(_ANSWER_SECONDS, interrupt)
-            deadline.start()
-            try:
-                return super().rows(sql)
-            finally:
-                deadline.cancel()
-                deadline.join()
 
 
 class Copier:
@@ -98,7 +74,7 @@ class Copier:
             rows = []
             with (
                 suppress(SqlError),
-                closing(_TimedSession(self._member, self._peers[machine])) as link,
+                closing(TimedSession(self._member, self._peers[machine])) as link,
             ):
                 rows = link.rows(_QUERY)
             if rows:

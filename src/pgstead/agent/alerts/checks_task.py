@@ -17,6 +17,7 @@ from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.daemon.keys import ALERT_NOTES
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.daemon.timed_session import TimedSession
 from pgstead.agent.health.facts import NOT_ASKED, Facts, MachineFacts, PoolerQueues, Unknown
 from pgstead.agent.health.finding import DISK
 from pgstead.agent.health.queries import VISITED_FILE, ServerReader, member_opener
@@ -87,7 +88,7 @@ class AgentChecks:
 
     def _queues(self, pooler: Mapping[str, Any]) -> PoolerQueues:
         login = {**pooler["login"], "dbname": "pgbouncer", "options": ""}
-        with closing(SqlSession(self.agent.member, **login)) as console:
+        with closing(TimedSession(self.agent.member, **login)) as console:
             pools = tuple(dict(zip(console.columns, row)) for row in console.rows("SHOW POOLS"))
             settings = {row[0]: row[1] for row in console.rows("SHOW CONFIG")}
         most = int(settings["max_client_conn"])

@@ -14,8 +14,9 @@ from typing import Any
 
 from pgstead.agent.common.pgdata import is_running, read_postmaster
 from pgstead.agent.common.wait import wait_until
-from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.libpq import SqlError
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.daemon.timed_session import TimedSession
 from pgstead.agent.timeline.records import SERVER
 
 STOPPED, CRASH, WRITABLE, WAITING = "stopped", "crashed", "writable", "waiting"
@@ -68,7 +69,7 @@ def _primary(data: str) -> str:
 def _note_start(agent: Agent, *, is_new: bool) -> bool:
     """Gives whether the primary confirms commits."""
     promoted = time.time()
-    with closing(SqlSession(agent.member, crowded=True)) as session:
+    with closing(TimedSession(agent.member, crowded=True)) as session:
 
         def confirms_commits() -> bool:
             with suppress(SqlError):
