@@ -215,13 +215,14 @@ class Authorities:
 
     def rotates(self) -> bool:
         """Whether this run takes a step of replacing an authority that users' clients know."""
-        steps = (step for name, step in self._steps.items() if name not in self._parents)
-        return any(step.action is not trust.RotationAction.NONE for step in steps)
+        return bool(self._public_actions() - {trust.RotationAction.NONE})
 
     def signs_anew(self) -> bool:
         """Whether an authority that users' clients know is replaced by another in this run."""
-        steps = (step for name, step in self._steps.items() if name not in self._parents)
-        return any(step.action is trust.RotationAction.SIGN for step in steps)
+        return trust.RotationAction.SIGN in self._public_actions()
+
+    def _public_actions(self) -> set[trust.RotationAction]:
+        return {step.action for name, step in self._steps.items() if name not in self._parents}
 
     def _left(self, *, internal: bool) -> tuple[str, ...]:
         found = (
