@@ -495,7 +495,8 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
         "alter role lead nologin; alter role lead password 'right'",
         "alter role tenant password 'right'; alter role guest password 'right'",
         "revoke connect on database shop from public",
-        'create role pgbouncer login; create role "o\'$$@x"; create role far',
+        'create role pgbouncer login; create role "o\'$$@x" login; create role far login',
+        "create role closed; create role raised login superuser",
     )
     with server.client() as client:
         auth.make_ready(client)
@@ -518,6 +519,8 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
         f"2027-01-05 17:00:00.123 UTC [7] WARNING C-0x55d1: shop/{who} pooler error: {why}\n"
         for who, why in (
             ("o'$$@x@10.0.0.7:5001", "SASL authentication failed"),
+            ("closed@10.0.0.7:5001", "SASL authentication failed"),
+            ("raised@10.0.0.7:5001", "SASL authentication failed"),
             ("far@[2001:db8::7]:5001", "login rejected"),
             ("a-password-as-the-name@10.0.0.7:5001", "SASL authentication failed"),
             ("shop@10.0.0.7:5001", "SSL required"),
@@ -546,10 +549,14 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
         "logins to database shop": PROBLEM,
         'logins of role "o\'$$@x"': PROBLEM,
         "logins of role far": PROBLEM,
+        "logins of role closed": PROBLEM,
+        "logins of role raised": PROBLEM,
         "pooler logins": PROBLEM,
         "logins of role admin": NOTICE,
     }
     assert "since pg_hba.conf does not allow them" in seen["logins of role intern"]
+    assert "since it has NOLOGIN" in seen["logins of role closed"]
+    assert "since the pooler takes no role with SUPERUSER" in seen["logins of role raised"]
     assert "10 logins of role far were refused" in seen["logins of role far"]
     outside.sql("alter role pgbouncer password 'right'")
     login = f"host={HOST} port={outside.port} dbname=postgres user=pgbouncer password=right"

@@ -157,6 +157,32 @@ def test_roles_made_changed_and_dropped_by_hand(pooled: Pooled) -> None:
     pooled.admin(f"drop role {quoted}")
 
 
+def test_the_server_s_log_names_each_role_that_is_shut_out(pooled: Pooled) -> None:
+    changes = {
+        "expired": ("valid until '2020-01-01'", "password"),
+        "closed": ("nologin", "nologin"),
+        "raised": ("superuser", "privileged"),
+        "replicating": ("replication", "privileged"),
+    }
+    pooled.admin(*(f"create role {role} login password 'right'" for role in changes))
+    eventually(lambda: all(pooled.enters(role, "right") for role in changes), 30)
+    with pooled.connect(user="expired", password="right") as earlier:
+        pooled.admin(*(f"alter role {role} {change}" for role, (change, _) in changes.items()))
+        eventually(lambda: not any(pooled.enters(role, "right") for role in changes), 30)
+        assert not pooled.enters("a-password-as-the-name", "right")
+        log = pooled.stack.machine("db") / "log/postgres.log"
+        lines = [f'for {cause}, of role "{role}"' for role, (_, cause) in changes.items()]
+        eventually(lambda: all(line in log.read_text() for line in lines), 60)
+        assert "a-password-as-the-name" not in log.read_text()
+        pooled.admin("alter role expired valid until 'infinity'")
+        if pooled.program and not pooled.pooler:  # its next transaction needs a new connection
+            sessions = "select 1 from pg_stat_activity where usename = 'expired'"
+            eventually(lambda: not pooled.admin(sessions), 30)
+        assert earlier.execute("select 1").fetchone() == (1,)
+    eventually(lambda: pooled.enters("expired", "right"), 30)
+    pooled.admin(f"drop role {', '.join(changes)}")
+
+
 def test_a_role_of_the_file_logs_in_as_soon_as_up_has_ended(pooled: Pooled) -> None:
     pooled.write(roles={"shop": {}, "till": {"password": "a-long-password"}})
     pooled.stack.up()

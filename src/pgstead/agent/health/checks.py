@@ -76,6 +76,7 @@ _REFUSALS = {
     "nologin": ("of role", "it has NOLOGIN"),
     "hba": ("of role", "pg_hba.conf does not allow them"),
     "allow_from": ("of role", "the pooler's allow_from does not include the client"),
+    "privileged": ("of role", "the pooler takes no role with SUPERUSER or REPLICATION"),
     "connect": ("to database", "the role lacks CONNECT"),
     "closed": ("to database", "it has ALLOW_CONNECTIONS false"),
 }

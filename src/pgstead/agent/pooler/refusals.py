@@ -27,6 +27,9 @@ _REFUSAL = re.compile(
 
 _MOST_ROLES = 200
 
+# To the pooler, these roles look like one with a wrong password.
+_SHUT_OUT = "WHEN NOT rolcanlogin THEN 'nologin' WHEN rolsuper OR rolreplication THEN 'privileged'"
+
 
 def logging_statements(lines: Iterable[str]) -> Iterator[str]:
     """Clients choose the names. So each byte is escaped, and only a role's name is logged."""
@@ -34,11 +37,11 @@ def logging_statements(lines: Iterable[str]) -> Iterator[str]:
     refusals = Counter((match[1], _CAUSES[match[2]]) for match in matches)
     for (role, cause), count in refusals.most_common(_MOST_ROLES):
         name = "".join(f"\\x{byte:02x}" for byte in role.encode())
-        message = f'the pooler refused logins: {count} for {cause}, of role "%"'
+        message = f'the pooler refused logins: {count} for %, of role "%"'
         yield (
-            f"DO $$DECLARE role text = E'{name}'; BEGIN"
-            f" IF to_regrole(quote_ident(role)) IS NOT NULL THEN RAISE LOG '{message}', role;"
-            " END IF; END$$;"
+            f"DO $$DECLARE role text = E'{name}'; cause text = (SELECT CASE {_SHUT_OUT}"  # noqa: S608
+            f" ELSE '{cause}' END FROM pg_catalog.pg_roles WHERE rolname = role); BEGIN"
+            f" IF cause IS NOT NULL THEN RAISE LOG '{message}', cause, role; END IF; END$$;"
         )
 
 

@@ -42,8 +42,8 @@ _REFUSALS = {
 }
 
 _BY_POOLER = (
-    r"LOG:  (?:\w{5}: )?the pooler refused logins: (\d{1,9}) for (password|allow_from),"
-    f" of role {_NAME}$"
+    r"LOG:  (?:\w{5}: )?the pooler refused logins: (\d{1,9})"
+    f" for (password|nologin|privileged|allow_from), of role {_NAME}$"
 )
 """What `pooler/refusals.py` has the server log."""
 

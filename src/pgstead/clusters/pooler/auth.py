@@ -48,7 +48,7 @@ begin
     end if;
   end loop;
 end $$;
-grant select on pg_catalog.pg_roles to pgbouncer;  -- 1.18 lists the roles, also if PUBLIC may not
+grant select on pg_catalog.pg_roles to pgbouncer;  -- also if PUBLIC may not
 grant connect on database postgres to pgbouncer;
 grant usage on schema pgbouncer to pgbouncer;
 grant execute on function pgbouncer.secret_of to pgbouncer;
