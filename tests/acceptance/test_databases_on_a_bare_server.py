@@ -6,7 +6,7 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -22,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 from pgstead import agent, waiting
 from pgstead.agent.health.facts import Facts, MachineFacts
 from pgstead.agent.health.finding import NOTICE, PROBLEM, Finding
-from pgstead.agent.health.queries import ServerReader, SqlAsker
+from pgstead.agent.health.queries import REFUSALS_FILE, ServerReader, SqlAsker
 from pgstead.agent.health.rules import findings
 from pgstead.agent.pooler.refusals import logging_statements
 from pgstead.agent.postgres.refused_logins import RefusedLogins
@@ -489,6 +489,58 @@ def test_the_locks_of_a_dump_are_counted(server: Server) -> None:
     assert server.contents()["dump_locks"] == before + 2
 
 
+def login_of(server: Server, role: str, password: str, database: str = "postgres") -> str:
+    place = {"host": HOST, "port": server.outside.port, "dbname": database}
+    return make_conninfo("", user=role, password=password, **place)
+
+
+def refused_login(server: Server, *login: str) -> None:
+    with pytest.raises(psycopg.OperationalError):
+        psycopg.connect(login_of(server, *login))
+
+
+def rounds_of_agent(server: Server) -> Callable[[float], None]:
+    """Each call reads the log's new lines, as if that was so many seconds ago."""
+    folder = server.outside.folder
+    logins = RefusedLogins(str(folder / "data"), str(folder), file=str(folder / "log"))
+
+    def round_of_agent(seconds_ago: float) -> None:
+        with service_account(None).acting():
+            logins.update(time.time() - seconds_ago)
+
+    return round_of_agent
+
+
+def test_a_missing_database_and_a_limit_of_zero_are_reported_until_mended(server: Server) -> None:
+    outside, round_of_agent = server.outside, rounds_of_agent(server)
+    outside.sql(
+        "create role barred login password 'right' connection limit 0",
+        "create role single login password 'right' connection limit 1",
+        "create role visitor login password 'right'",
+        "create database barred connection limit 0",
+    )
+    of_another_server = 'connection to server failed: FATAL:  database "remote" does not exist'
+    with psycopg.connect(login_of(server, "single", "right")):
+        for seconds_ago in (70, 0):
+            for _ in range(5):
+                for role in ("barred", "single"):
+                    refused_login(server, role, "right")
+                for database in ("barred", "renamed"):
+                    refused_login(server, "visitor", "right", database)
+                refused_login(server, "stranger", "wrong", "guessed")
+                outside.sql(f"do $$begin raise log '{of_another_server}'; end$$")
+            round_of_agent(seconds_ago)
+    assert {each.key: each.text.split(", since ")[1] for each in server.findings("logins")} == {
+        "logins of role barred": "it has CONNECTION LIMIT 0",
+        "logins to database barred": "it has CONNECTION LIMIT 0",
+        "logins to database renamed": "it does not exist",
+    }
+    outside.sql("alter database barred rename to renamed", "alter role barred connection limit 5")
+    assert not server.findings("logins")
+    outside.sql("drop database renamed", "drop role barred, single, visitor")
+    (outside.folder / REFUSALS_FILE).unlink()
+
+
 def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> None:
     outside, folder = server.outside, server.outside.folder
     outside.sql(
@@ -504,17 +556,7 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
     rules = (folder / "pg_hba.conf").read_text()
     (folder / "pg_hba.conf").write_text(f"host all intern all reject\n{rules}")
     outside.control("reload")
-    logins = RefusedLogins(str(folder / "data"), str(folder), file=str(folder / "log"))
-
-    def refused(role: str, password: str, database: str = "postgres") -> None:
-        place = {"host": HOST, "port": outside.port, "dbname": database}
-        with pytest.raises(psycopg.OperationalError):
-            psycopg.connect(make_conninfo("", user=role, password=password, **place))
-
-    def round_of_agent(seconds_ago: float) -> None:
-        with service_account(None).acting():
-            logins.update(time.time() - seconds_ago)
-
+    refused, round_of_agent = partial(refused_login, server), rounds_of_agent(server)
     by_pooler = [
         f"2027-01-05 17:00:00.123 UTC [7] WARNING C-0x55d1: shop/{who} pooler error: {why}\n"
         for who, why in (
@@ -559,7 +601,7 @@ def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> 
     assert "since the pooler takes no role with SUPERUSER" in seen["logins of role raised"]
     assert "10 logins of role far were refused" in seen["logins of role far"]
     outside.sql("alter role pgbouncer password 'right'")
-    login = f"host={HOST} port={outside.port} dbname=postgres user=pgbouncer password=right"
+    login = login_of(server, "pgbouncer", "right")
     with psycopg.connect(login, application_name="pgbouncer-logins") as follower:
         assert "pooler logins" in {finding.key for finding in server.findings("logins")}
         follower.execute("select pg_sleep(3)")

@@ -77,8 +77,11 @@ _REFUSALS = {
     "hba": ("of role", "pg_hba.conf does not allow them"),
     "allow_from": ("of role", "the pooler's allow_from does not include the client"),
     "privileged": ("of role", "the pooler takes no role with SUPERUSER or REPLICATION"),
+    "role_limit": ("of role", "it has CONNECTION LIMIT 0"),
     "connect": ("to database", "the role lacks CONNECT"),
     "closed": ("to database", "it has ALLOW_CONNECTIONS false"),
+    "missing": ("to database", "it does not exist"),
+    "database_limit": ("to database", "it has CONNECTION LIMIT 0"),
 }
 """Whose logins they are, and why they are refused, by the causes of `refused_logins.py`."""
 

@@ -271,7 +271,8 @@ SELECT extract(epoch FROM now()) AS now,
   coalesce(pg_read_file({SOCKET_FOLDER} || '/{VISITED_FILE}', 0, 16777216, true), '{{}}')::json
   AS visited"""
 
-# A name that no role or database has is a stranger's guess, or a password in the wrong field.
+# A name that no role has is a stranger's guess, or a password in the wrong field. A database is
+# only looked for after the password. Limits above 0 are judged by the sessions that use them up.
 # The pooler's session that follows the passwords ends with an error, so one that lasts has its
 # rights. It lacks them for a while in the first `up`.
 _NOTED_QUERY = f"""
@@ -283,12 +284,15 @@ SELECT ARRAY(SELECT series FROM (
   FROM json_to_recordset(
       pg_read_file({SOCKET_FOLDER} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
     AS noted (cause text, name text, count int8, first float8, last float8),
-    LATERAL (SELECT cause IN ('connect', 'closed') AS of_database) kind
-  WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND (cause = 'pooler' AND NOT EXISTS (
+    LATERAL (SELECT cause IN ('connect', 'closed', 'missing', 'database_limit') AS of_database) kind
+  WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND CASE
+    WHEN cause = 'pooler' THEN NOT EXISTS (
       SELECT FROM pg_stat_activity WHERE usename = 'pgbouncer'
         AND application_name = 'pgbouncer-logins' AND query_start > backend_start + interval '3 s')
-    OR of_database AND name IN (SELECT datname FROM pg_database WHERE NOT datistemplate)
-    OR NOT of_database AND name IN (SELECT rolname FROM pg_roles))
+    WHEN cause = 'missing' THEN name NOT IN (SELECT datname FROM pg_database)
+    WHEN of_database THEN name IN (SELECT datname FROM pg_database
+      WHERE NOT datistemplate AND (datconnlimit = 0 OR cause <> 'database_limit'))
+    ELSE name IN (SELECT rolname FROM pg_roles WHERE rolconnlimit = 0 OR cause <> 'role_limit') END
   ORDER BY count DESC) series) AS refusals,
   coalesce(pg_read_file({SOCKET_FOLDER} || '/{DAMAGE_FILE}', 0, 65536, true), '[]')::json
   AS damaged"""

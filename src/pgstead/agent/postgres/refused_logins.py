@@ -21,7 +21,8 @@ from pgstead.agent.postgres.log_search import LogSearch
 
 _PAUSE, _MOST_SERIES = 30.0, 200
 
-_FATAL, _NAME = r"FATAL:  (?:\w{5}: )?", '"(.{1,63}?)"'
+# After "failed: ", libpq quotes another server, for example to a subscription.
+_FATAL, _NAME = r"(?<!failed: )FATAL:  (?:\w{5}: )?", '"(.{1,63}?)"'
 
 # A client that is refused without TLS may be one that tries with it next, or has just tried.
 _REFUSALS = {
@@ -34,6 +35,9 @@ _REFUSALS = {
     ),
     "connect": f"{_FATAL}permission denied for database {_NAME}$",
     "closed": f"{_FATAL}database {_NAME} is not currently accepting connections$",
+    "missing": f"{_FATAL}database {_NAME} does not exist$",
+    "role_limit": f"{_FATAL}too many connections for role {_NAME}$",
+    "database_limit": f"{_FATAL}too many connections for database {_NAME}$",
     # The first lines of the pooler's queries. They are logged as a STATEMENT only after an error.
     "pooler": (
         r"STATEMENT:  (?:SELECT .* pgbouncer\.secret_of\(\$1\)"
