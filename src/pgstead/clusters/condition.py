@@ -51,7 +51,7 @@ LOGGING = ("patroni", "postgres")
 
 ROUTINE = SESSION_ENDS
 
-RECEIVING = ("the primary server", "from WAL stream", "to WAL stream")
+RECEIVING = ("the primary server", "WAL stream")
 """What FATAL lines have that end a standby's connection to the leader, while the server runs on."""
 
 

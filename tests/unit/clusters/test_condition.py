@@ -160,8 +160,15 @@ def test_a_server_that_crashes_again_and_again_is_told_though_it_serves_now() ->
     assert list(Condition(log=(session,)).troubles(healthy=False)) == []
 
 
-def test_a_standby_that_has_lost_its_leader_has_started() -> None:
-    lost = LogLine(NOW, "FATAL", "could not connect to the primary server: Connection refused")
+@pytest.mark.parametrize(
+    "text",
+    [
+        "could not connect to the primary server: Connection refused",
+        'could not start WAL streaming: ERROR: replication slot "pg_1" is active for PID 6655',
+    ],
+)
+def test_a_standby_that_has_lost_its_leader_has_started(text: str) -> None:
+    lost = LogLine(NOW, "FATAL", text)
     assert list(Condition(log=(lost,)).troubles(healthy=False)) == [
         f"PostgreSQL could not follow the leader: {lost.text}"
     ]
