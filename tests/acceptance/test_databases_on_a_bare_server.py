@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 import subprocess
 import sys
 import time
@@ -21,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, waiting
 from pgstead.agent.health.facts import Facts, MachineFacts
-from pgstead.agent.health.finding import NOTICE, PROBLEM, Finding
+from pgstead.agent.health.finding import NOTICE, PASSWORD, PROBLEM, WARNING, Finding
 from pgstead.agent.health.queries import REFUSALS_FILE, ServerReader, SqlAsker
 from pgstead.agent.health.rules import findings
 from pgstead.agent.pooler.refusals import logging_statements
@@ -511,33 +512,70 @@ def rounds_of_agent(server: Server) -> Callable[[float], None]:
     return round_of_agent
 
 
-def test_a_missing_database_and_a_limit_of_zero_are_reported_until_mended(server: Server) -> None:
+def test_each_way_to_be_locked_out_is_named_until_it_is_mended(server: Server) -> None:
     outside, round_of_agent = server.outside, rounds_of_agent(server)
+    roles = {
+        "barred": "password 'right' connection limit 0",
+        "single": "password 'right' connection limit 1",
+        "lapsed": "password 'right' valid until '2020-01-01'",
+        "hashed": f"password 'md5{'0' * 32}'",
+        "keyless": "",
+    }
     outside.sql(
-        "create role barred login password 'right' connection limit 0",
-        "create role single login password 'right' connection limit 1",
-        "create role visitor login password 'right'",
+        *(f"create role {name} login {options}" for name, options in roles.items()),
         "create database barred connection limit 0",
+        "alter role guest password 'right'; revoke connect on database shop from public",
     )
-    of_another_server = 'connection to server failed: FATAL:  database "remote" does not exist'
     with psycopg.connect(login_of(server, "single", "right")):
         for seconds_ago in (70, 0):
             for _ in range(5):
-                for role in ("barred", "single"):
+                for role in roles:
                     refused_login(server, role, "right")
-                for database in ("barred", "renamed"):
-                    refused_login(server, "visitor", "right", database)
+                for database in ("barred", "renamed", "shop"):
+                    refused_login(server, "guest", "right", database)
                 refused_login(server, "stranger", "wrong", "guessed")
-                outside.sql(f"do $$begin raise log '{of_another_server}'; end$$")
             round_of_agent(seconds_ago)
-    assert {each.key: each.text.split(", since ")[1] for each in server.findings("logins")} == {
+    with psycopg.connect(server.dsn("shop")):  # another role is still let in
+        seen = server.findings("logins")
+    assert {each.key: each.text.split(", since ")[1] for each in seen} == {
         "logins of role barred": "it has CONNECTION LIMIT 0",
+        "logins of role hashed": "the password is wrong, or is stored as MD5 and must be set again",
+        "logins of role keyless": "it has no password",
         "logins to database barred": "it has CONNECTION LIMIT 0",
         "logins to database renamed": "it does not exist",
+        "logins to database shop": "the role lacks CONNECT",
     }
+    assert {each.severity for each in seen} == {PROBLEM}
+    (expired,) = server.findings(PASSWORD)
+    assert "the password of role lapsed has expired" in expired
     outside.sql("alter database barred rename to renamed", "alter role barred connection limit 5")
-    assert not server.findings("logins")
-    outside.sql("drop database renamed", "drop role barred, single, visitor")
+    assert not [each for each in server.findings("logins") if "renamed" in each or "barred" in each]
+    outside.sql("drop database renamed", f"drop role {', '.join(roles)}")
+    (outside.folder / REFUSALS_FILE).unlink()
+
+
+def test_logins_that_fail_in_other_words_are_a_warning(server: Server) -> None:
+    outside, round_of_agent = server.outside, rounds_of_agent(server)
+    outside.sql(
+        "alter role guest password 'right'; alter role tenant password 'right'",
+        "alter role guest set session_preload_libraries = 'gone'",
+    )
+    of_another_server = 'connection to server failed: FATAL:  database "remote" does not exist'
+    for seconds_ago in (10, -60):
+        for _ in range(5):
+            refused_login(server, "guest", "right")
+            refused_login(server, "stranger", "wrong")
+            outside.sql(f"do $$begin raise log '{of_another_server}'; end$$")
+            with socket.create_connection((HOST, outside.port)) as scanner:
+                scanner.sendall(b"\0\0\0\x08\0\xff\0\0")
+                assert b"unsupported frontend protocol" in scanner.recv(1000)
+            with psycopg.connect(login_of(server, "tenant", "right")) as ended:
+                outside.sql(f"select pg_terminate_backend({ended.info.backend_pid}, 20000)")
+                ended.close()
+        round_of_agent(seconds_ago)
+    (failed,) = server.findings("logins")
+    assert failed.severity is WARNING
+    assert "10 sessions failed in 1 minute" in failed
     (outside.folder / REFUSALS_FILE).unlink()
 
 

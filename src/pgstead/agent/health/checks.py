@@ -72,7 +72,9 @@ COLLATIONS, UNSEEN_COLLATIONS = "collations", "unseen collations"
 _SORTS_DIFFERENTLY = "it sorts text differently from the indexes, so queries may miss rows"
 
 _REFUSALS = {
-    "password": ("of role", "the password is wrong or has expired"),
+    "password": ("of role", "the password is wrong"),
+    "no_password": ("of role", "it has no password"),
+    "md5": ("of role", "the password is wrong, or is stored as MD5 and must be set again"),
     "nologin": ("of role", "it has NOLOGIN"),
     "hba": ("of role", "pg_hba.conf does not allow them"),
     "allow_from": ("of role", "the pooler's allow_from does not include the client"),
@@ -378,7 +380,10 @@ def _check_settings(server: CheckedServer) -> Iterator[Finding]:
 def _check_passwords(server: CheckedServer) -> Iterator[Finding]:
     """Letting a password expire is also a way to close an account, so the role must be in use."""
     facts = server.facts
-    used = {one["role"] for one in facts["users"]} | {one["owner"] for one in facts["databases"]}
+    used = {series["name"] for series in _lasting_refusals(server) if series["cause"] == "expired"}
+    if not facts["standby"]:
+        used.update(one["role"] for one in facts["users"])
+        used.update(one["owner"] for one in facts["databases"])
     for role in facts["roles"]:
         left, name = role["valid"], shown_name(role["name"])
         if left is not None and left < PASSWORD_NOTICE and role["name"] in used:
@@ -392,13 +397,19 @@ def _check_passwords(server: CheckedServer) -> Iterator[Finding]:
             )
 
 
+def _lasting_refusals(server: CheckedServer) -> list[Row]:
+    return [
+        series
+        for series in server.facts.get("refusals", ())
+        if series["count"] >= MANY_REFUSALS and series["seconds"] >= LASTING_REFUSALS
+    ]
+
+
 def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
-    """If the role or database has got a session since, only some clients are refused."""
+    """If the role has got a session since, only some clients are refused."""
     log = f"`pgstead logs {server.file} {server.machine}`"
     by_key: dict[str, Finding] = {}
-    for series in server.facts.get("refusals", ()):
-        if series["count"] < MANY_REFUSALS or series["seconds"] < LASTING_REFUSALS:
-            continue
+    for series in _lasting_refusals(server):
         span = rough_span(series["seconds"])
         if series["cause"] == "pooler":
             yield Finding(
@@ -408,17 +419,28 @@ def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
                 f"`pgstead up {server.file}` restores its rights, and {log} shows the error",
                 key="pooler logins",
             )
-            continue
-        whose, why = _REFUSALS[series["cause"]]
-        key = f"logins {whose} {shown_name(series['name'])}"
-        finding = Finding(
-            f"{series['count']} {key} were refused in {span}, since {why}",
-            LOGINS,
-            f"{log} shows them: let that client in, or correct or stop it",
-            key=key,
-            severity=NOTICE if series["admitted"] else PROBLEM,
-        )
-        by_key.setdefault(key, finding)
+        elif series["cause"] == "error":
+            if server.facts.get("unusable"):  # `_check_databases` names the cause
+                continue
+            yield Finding(  # without the error's words, which may hold a user's data
+                f"{series['count']} sessions failed in {span}, as they do if a login trigger, a"
+                " library or a setting fails at the login",
+                LOGINS,
+                f"the FATAL lines in {log} say why",
+                key="failed sessions",
+                severity=WARNING,
+            )
+        elif series["cause"] != "expired":  # `_check_passwords` reports that
+            whose, why = _REFUSALS[series["cause"]]
+            key = f"logins {whose} {shown_name(series['name'])}"
+            finding = Finding(
+                f"{series['count']} {key} were refused in {span}, since {why}",
+                LOGINS,
+                f"{log} shows them: let that client in, or correct or stop it",
+                key=key,
+                severity=NOTICE if series["admitted"] else PROBLEM,
+            )
+            by_key.setdefault(key, finding)
     yield from by_key.values()
 
 
@@ -750,6 +772,7 @@ Check = Callable[[CheckedServer], Iterable[Finding]]
 _OF_ALL: Sequence[Check] = (
     _check_connections,
     _check_connection_limits,
+    _check_passwords,
     _check_refusals,
     _check_locks,
     _check_transactions,
@@ -763,7 +786,6 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_commits,
     _check_prepared,
     _check_settings,
-    _check_passwords,
     _check_databases,
     _check_lock_table,
     _check_subscriptions,

@@ -18,7 +18,7 @@ from typing import Any
 from pgstead.agent.common.sql import SOCKET_FOLDER
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.health.limits import A_DAY, MISSING_SLOT, REFUSALS_GAP
+from pgstead.agent.health.limits import A_DAY, LASTING_REFUSALS, MISSING_SLOT, REFUSALS_GAP
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, LOCKED_BY_DUMP
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
@@ -271,28 +271,36 @@ SELECT extract(epoch FROM now()) AS now,
   coalesce(pg_read_file({SOCKET_FOLDER} || '/{VISITED_FILE}', 0, 16777216, true), '{{}}')::json
   AS visited"""
 
-# A name that no role has is a stranger's guess, or a password in the wrong field. A database is
-# only looked for after the password. Limits above 0 are judged by the sessions that use them up.
+# A name that no role has is a stranger's guess, or a password in the wrong field. They may guess a
+# role too, so it matters whether that one is `admitted` otherwise. The other causes come after the
+# password. Limits above 0 are judged by the sessions that use them up.
 # The pooler's session that follows the passwords ends with an error, so one that lasts has its
-# rights. It lacks them for a while in the first `up`.
+# rights. It lacks them for a while in the first `up`. An `error` may have been a failed start,
+# and in another language every FATAL line is taken for one.
 _NOTED_QUERY = f"""
 SELECT ARRAY(SELECT series FROM (
-  SELECT cause, name, count, last - first AS seconds, EXISTS (
-    SELECT FROM pg_stat_activity WHERE name = CASE WHEN of_database THEN datname ELSE usename END
-      AND backend_type IN ('client backend', 'walsender') AND backend_start > to_timestamp(first)
-    ) AS admitted
+  SELECT CASE WHEN cause <> 'password' THEN cause
+      WHEN rolcanlogin AND rolvaliduntil < now() THEN 'expired'
+      WHEN rolpassword IS NULL THEN 'no_password'
+      WHEN starts_with(rolpassword, 'md5') THEN 'md5' ELSE cause END AS cause,
+    name, count, last - first AS seconds,
+    cause IN ('password', 'hba', 'allow_from', 'privileged') AND EXISTS (
+      SELECT FROM pg_stat_activity WHERE usename = name AND backend_start > to_timestamp(first)
+        AND backend_type IN ('client backend', 'walsender')) AS admitted
   FROM json_to_recordset(
       pg_read_file({SOCKET_FOLDER} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
-    AS noted (cause text, name text, count int8, first float8, last float8),
-    LATERAL (SELECT cause IN ('connect', 'closed', 'missing', 'database_limit') AS of_database) kind
+    AS noted (cause text, name text, count int8, first float8, last float8)
+    LEFT JOIN pg_authid ON rolname = name LEFT JOIN pg_database ON datname = name
   WHERE last > extract(epoch FROM now()) - {REFUSALS_GAP} AND CASE
     WHEN cause = 'pooler' THEN NOT EXISTS (
       SELECT FROM pg_stat_activity WHERE usename = 'pgbouncer'
         AND application_name = 'pgbouncer-logins' AND query_start > backend_start + interval '3 s')
-    WHEN cause = 'missing' THEN name NOT IN (SELECT datname FROM pg_database)
-    WHEN of_database THEN name IN (SELECT datname FROM pg_database
-      WHERE NOT datistemplate AND (datconnlimit = 0 OR cause <> 'database_limit'))
-    ELSE name IN (SELECT rolname FROM pg_roles WHERE rolconnlimit = 0 OR cause <> 'role_limit') END
+    WHEN cause = 'error' THEN current_setting('lc_messages') ~ '^(C|POSIX|en|$)'
+      AND last > extract(epoch FROM pg_postmaster_start_time()) + {LASTING_REFUSALS}
+    WHEN cause = 'missing' THEN datname IS NULL
+    WHEN cause = 'database_limit' THEN datconnlimit = 0
+    WHEN cause = 'role_limit' THEN rolconnlimit = 0
+    WHEN cause IN ('connect', 'closed') THEN NOT datistemplate ELSE rolname IS NOT NULL END
   ORDER BY count DESC) series) AS refusals,
   coalesce(pg_read_file({SOCKET_FOLDER} || '/{DAMAGE_FILE}', 0, 65536, true), '[]')::json
   AS damaged"""

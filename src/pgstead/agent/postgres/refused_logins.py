@@ -24,6 +24,13 @@ _PAUSE, _MOST_SERIES = 30.0, 200
 # After "failed: ", libpq quotes another server, for example to a subscription.
 _FATAL, _NAME = r"(?<!failed: )FATAL:  (?:\w{5}: )?", '"(.{1,63}?)"'
 
+_NO_FAILED_LOGIN = (
+    "terminating|canceling|clients?|connection|postmaster"  # the end of a session, a full server
+    '|authentication|password|pg_hba|certificate|SASL|SCRAM|SSL|protocol|packet|message|role(?= ")'
+    "|database|WAL|primary|timeline|archive|replication"  # other checks report these
+)
+"""Words of other FATAL lines. The second row has what anybody can cause, without a password."""
+
 # A client that is refused without TLS may be one that tries with it next, or has just tried.
 _REFUSALS = {
     "password": f"{_FATAL}password authentication failed for user {_NAME}$",
@@ -38,6 +45,8 @@ _REFUSALS = {
     "missing": f"{_FATAL}database {_NAME} does not exist$",
     "role_limit": f"{_FATAL}too many connections for role {_NAME}$",
     "database_limit": f"{_FATAL}too many connections for database {_NAME}$",
+    # A login trigger, a missing library or an option of the client, in any words.
+    "error": rf'{_FATAL}(?![^"]*\b(?:{_NO_FAILED_LOGIN})\b)()',
     # The first lines of the pooler's queries. They are logged as a STATEMENT only after an error.
     "pooler": (
         r"STATEMENT:  (?:SELECT .* pgbouncer\.secret_of\(\$1\)"
@@ -100,3 +109,4 @@ class RefusedLogins:
             for cause, pattern in _REFUSALS.items():
                 if match := re.search(pattern, line):
                     yield cause, match[1], 1
+                    break
