@@ -549,7 +549,9 @@ def test_each_way_to_be_locked_out_is_named_until_it_is_mended(server: Server) -
     (expired,) = server.findings(PASSWORD)
     assert "the password of role lapsed has expired" in expired
     outside.sql("alter database barred rename to renamed", "alter role barred connection limit 5")
-    assert not [each for each in server.findings("logins") if "renamed" in each or "barred" in each]
+    outside.sql("alter role lapsed valid until 'infinity'")
+    assert not server.findings(PASSWORD)
+    assert not re.search("renamed|barred|lapsed", " ".join(server.findings("logins")))
     outside.sql("drop database renamed", f"drop role {', '.join(roles)}")
     (outside.folder / REFUSALS_FILE).unlink()
 

@@ -159,7 +159,7 @@ def test_roles_made_changed_and_dropped_by_hand(pooled: Pooled) -> None:
 
 def test_the_server_s_log_names_each_role_that_is_shut_out(pooled: Pooled) -> None:
     changes = {
-        "expired": ("valid until '2020-01-01'", "password"),
+        "expired": ("valid until '2020-01-01'", "expired"),
         "closed": ("nologin", "nologin"),
         "raised": ("superuser", "privileged"),
         "replicating": ("replication", "privileged"),

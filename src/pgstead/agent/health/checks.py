@@ -420,8 +420,6 @@ def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
                 key="pooler logins",
             )
         elif series["cause"] == "error":
-            if server.facts.get("unusable"):  # `_check_databases` names the cause
-                continue
             yield Finding(  # without the error's words, which may hold a user's data
                 f"{series['count']} sessions failed in {span}, as they do if a login trigger, a"
                 " library or a setting fails at the login",

@@ -280,7 +280,6 @@ SELECT extract(epoch FROM now()) AS now,
 _NOTED_QUERY = f"""
 SELECT ARRAY(SELECT series FROM (
   SELECT CASE WHEN cause <> 'password' THEN cause
-      WHEN rolcanlogin AND rolvaliduntil < now() THEN 'expired'
       WHEN rolpassword IS NULL THEN 'no_password'
       WHEN starts_with(rolpassword, 'md5') THEN 'md5' ELSE cause END AS cause,
     name, count, last - first AS seconds,

@@ -28,7 +28,10 @@ _REFUSAL = re.compile(
 _MOST_ROLES = 200
 
 # To the pooler, these roles look like one with a wrong password.
-_SHUT_OUT = "WHEN NOT rolcanlogin THEN 'nologin' WHEN rolsuper OR rolreplication THEN 'privileged'"
+_SHUT_OUT = (
+    "WHEN NOT rolcanlogin THEN 'nologin' WHEN rolsuper OR rolreplication THEN 'privileged'"
+    " WHEN rolvaliduntil < now() THEN 'expired'"
+)
 
 
 def logging_statements(lines: Iterable[str]) -> Iterator[str]:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -34,6 +35,7 @@ _NO_FAILED_LOGIN = (
 # A client that is refused without TLS may be one that tries with it next, or has just tried.
 _REFUSALS = {
     "password": f"{_FATAL}password authentication failed for user {_NAME}$",
+    "expired": f"DETAIL:  User {_NAME} has an expired password[.]$",
     "nologin": f"{_FATAL}role {_NAME} is not permitted to log in$",
     "hba": (
         f'{_FATAL}(?:no pg_hba.conf entry|pg_hba.conf rejects connection) for host "[^"]*",'
@@ -56,7 +58,7 @@ _REFUSALS = {
 
 _BY_POOLER = (
     r"LOG:  (?:\w{5}: )?the pooler refused logins: (\d{1,9})"
-    f" for (password|nologin|privileged|allow_from), of role {_NAME}$"
+    f" for (password|expired|nologin|privileged|allow_from), of role {_NAME}$"
 )
 """What `pooler/refusals.py` has the server log."""
 
@@ -89,7 +91,7 @@ class RefusedLogins:
             for key, series in self._series.items()
             if now - series["last"] < REFUSALS_GAP
         }
-        for cause, name, count in self._new_refusals():
+        for (cause, name), count in self._new_refusals().items():
             new = {"cause": cause, "name": name, "first": now, "count": 0}
             series = current.setdefault((cause, name), new)
             series.update(last=now, count=series["count"] + count)
@@ -100,13 +102,17 @@ class RefusedLogins:
             with suppress(OSError):  # the folder goes with the server's unit
                 write_durably(self._file, text, only_writer=True, sync=False)
 
-    def _new_refusals(self) -> Iterator[tuple[str, str, int]]:
-        """The cause, the role or database, and how many."""
+    def _new_refusals(self) -> Counter[tuple[str, str]]:
+        """How many there were, by their cause and the role or database."""
+        counts: Counter[tuple[str, str]] = Counter()
         for line in self._log.new_lines():
             if match := re.search(_BY_POOLER, line):
-                yield match[2], match[3], int(match[1])
+                counts[match[2], match[3]] += int(match[1])
                 continue
             for cause, pattern in _REFUSALS.items():
                 if match := re.search(pattern, line):
-                    yield cause, match[1], 1
+                    counts[cause, match[1]] += 1
+                    if cause == "expired":  # the line before has called the password wrong
+                        counts["password", match[1]] -= 1
                     break
+        return +counts
