@@ -22,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, waiting
 from pgstead.agent.health.facts import Facts, MachineFacts
-from pgstead.agent.health.finding import NOTICE, PASSWORD, PROBLEM, WARNING, Finding
+from pgstead.agent.health.finding import NOTICE, PASSWORD, PROBLEM, Finding
 from pgstead.agent.health.queries import REFUSALS_FILE, ServerReader, SqlAsker
 from pgstead.agent.health.rules import findings
 from pgstead.agent.pooler.refusals import logging_statements
@@ -556,16 +556,26 @@ def test_each_way_to_be_locked_out_is_named_until_it_is_mended(server: Server) -
     (outside.folder / REFUSALS_FILE).unlink()
 
 
-def test_logins_that_fail_in_other_words_are_a_warning(server: Server) -> None:
+def test_logins_that_fail_in_other_words_are_counted_together(server: Server) -> None:
     outside, round_of_agent = server.outside, rounds_of_agent(server)
     outside.sql(
         "alter role guest password 'right'; alter role tenant password 'right'",
         "alter role guest set session_preload_libraries = 'gone'",
     )
+    outside.sql(
+        "create function closed() returns event_trigger language plpgsql as $$begin"
+        " if session_user = 'tenant' then raise 'this database takes no connection'; end if; end$$",
+        database="shop",
+    )
+    if has_trigger := outside.sql("show server_version_num")[0][0] >= "17":
+        outside.sql(
+            "create event trigger closed on login execute function closed()", database="shop"
+        )
     of_another_server = 'connection to server failed: FATAL:  database "remote" does not exist'
     for seconds_ago in (10, -60):
         for _ in range(5):
             refused_login(server, "guest", "right")
+            refused_login(server, "tenant" if has_trigger else "guest", "right", "shop")
             refused_login(server, "stranger", "wrong")
             outside.sql(f"do $$begin raise log '{of_another_server}'; end$$")
             with socket.create_connection((HOST, outside.port)) as scanner:
@@ -576,8 +586,8 @@ def test_logins_that_fail_in_other_words_are_a_warning(server: Server) -> None:
                 ended.close()
         round_of_agent(seconds_ago)
     (failed,) = server.findings("logins")
-    assert failed.severity is WARNING
-    assert "10 sessions failed in 1 minute" in failed
+    assert failed.severity is PROBLEM
+    assert "20 sessions failed in 1 minute" in failed
     (outside.folder / REFUSALS_FILE).unlink()
 
 

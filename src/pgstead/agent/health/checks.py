@@ -426,7 +426,6 @@ def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
                 LOGINS,
                 f"the FATAL lines in {log} say why",
                 key="failed sessions",
-                severity=WARNING,
             )
         elif series["cause"] != "expired":  # `_check_passwords` reports that
             whose, why = _REFUSALS[series["cause"]]

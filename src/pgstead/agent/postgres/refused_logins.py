@@ -26,11 +26,22 @@ _PAUSE, _MOST_SERIES = 30.0, 200
 _FATAL, _NAME = r"(?<!failed: )FATAL:  (?:\w{5}: )?", '"(.{1,63}?)"'
 
 _NO_FAILED_LOGIN = (
-    "terminating|canceling|clients?|connection|postmaster"  # the end of a session, a full server
-    '|authentication|password|pg_hba|certificate|SASL|SCRAM|SSL|protocol|packet|message|role(?= ")'
-    "|database|WAL|primary|timeline|archive|replication"  # other checks report these
+    # A session that has served ends.
+    "terminating |canceling |connection to client lost|postmaster exited|lost connection to",
+    # Anybody can cause these, without a password (backend_startup.c, auth*.c, pqformat.c).
+    r'(?:\w+ )?authentication failed for user "|role "|no pg_hba.conf entry|pg_hba.conf rejects',
+    "connection requires a valid|client (?:certificates|selected|uses|requires an) |empty password",
+    r"unsupported frontend|no PostgreSQL user name|received unencrypted|expected \w+ response",
+    "invalid (?:startup|password) packet|invalid (?:frontend |string in )?message",
+    r'invalid value for parameter "replication"|\w+ data left in message|[^"]*SCRAM',
+    # Other checks report a server that is down or full, an unusable database, and replication.
+    "the database system is|sorry, too many|remaining connection slots|number of requested standby",
+    'database "|database locale|cannot connect to invalid database|archive command',
+    r'[^"]*(?:WAL|primary server|(?:to|from) primary|system identifier)|\w+ timeline',
+    "could not restore file",
+    r"conversion between \w+ and MULE_INTERNAL",  # pgstead's own visit of such a database
 )
-"""Words of other FATAL lines. The second row has what anybody can cause, without a password."""
+"""How PostgreSQL's other FATAL lines begin. A login trigger may use any single one of the words."""
 
 # A client that is refused without TLS may be one that tries with it next, or has just tried.
 _REFUSALS = {
@@ -48,7 +59,7 @@ _REFUSALS = {
     "role_limit": f"{_FATAL}too many connections for role {_NAME}$",
     "database_limit": f"{_FATAL}too many connections for database {_NAME}$",
     # A login trigger, a missing library or an option of the client, in any words.
-    "error": rf'{_FATAL}(?![^"]*\b(?:{_NO_FAILED_LOGIN})\b)()',
+    "error": rf"{_FATAL}(?!\w{{5}}: |{'|'.join(_NO_FAILED_LOGIN)})()",
     # The first lines of the pooler's queries. They are logged as a STATEMENT only after an error.
     "pooler": (
         r"STATEMENT:  (?:SELECT .* pgbouncer\.secret_of\(\$1\)"
