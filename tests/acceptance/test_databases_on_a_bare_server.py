@@ -556,6 +556,21 @@ def test_each_way_to_be_locked_out_is_named_until_it_is_mended(server: Server) -
     (outside.folder / REFUSALS_FILE).unlink()
 
 
+def test_guessed_passwords_do_not_hide_that_the_role_is_locked_out(server: Server) -> None:
+    outside, round_of_agent = server.outside, rounds_of_agent(server)
+    outside.sql("create role guessed login password 'right'")
+    with psycopg.connect(login_of(server, "guessed", "right")):
+        outside.sql("alter role guessed nologin")
+        for seconds_ago in (70, 0):
+            for password in ("right", "wrong", "wrong") * 5:
+                refused_login(server, "guessed", password)
+            round_of_agent(seconds_ago)
+        (seen,) = server.findings("logins")
+    assert (seen.severity, seen.text.split(", since ")[1]) == (PROBLEM, "it has NOLOGIN")
+    outside.sql("drop role guessed")
+    (outside.folder / REFUSALS_FILE).unlink()
+
+
 def test_logins_that_fail_in_other_words_are_counted_together(server: Server) -> None:
     outside, round_of_agent = server.outside, rounds_of_agent(server)
     outside.sql(

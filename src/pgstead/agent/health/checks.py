@@ -406,10 +406,13 @@ def _lasting_refusals(server: CheckedServer) -> list[Row]:
 
 
 def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
-    """If the role has got a session since, only some clients are refused."""
+    """If the role has got a session since, only some clients are refused.
+
+    Of several causes for one name, the most frequent of those that refuse all is told.
+    """
     log = f"`pgstead logs {server.file} {server.machine}`"
     by_key: dict[str, Finding] = {}
-    for series in _lasting_refusals(server):
+    for series in sorted(_lasting_refusals(server), key=lambda series: series["admitted"]):
         span = rough_span(series["seconds"])
         if series["cause"] == "pooler":
             yield Finding(
