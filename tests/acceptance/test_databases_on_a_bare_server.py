@@ -571,6 +571,26 @@ def test_guessed_passwords_do_not_hide_that_the_role_is_locked_out(server: Serve
     (outside.folder / REFUSALS_FILE).unlink()
 
 
+def test_an_old_session_does_not_hide_that_the_password_was_changed(server: Server) -> None:
+    outside, round_of_agent = server.outside, rounds_of_agent(server)
+    outside.sql("create role rotated login password 'right'")
+
+    def severity_after(password: str, *rounds: float) -> object:
+        for seconds_ago in rounds:
+            for _ in range(5):
+                refused_login(server, "rotated", password)
+            round_of_agent(seconds_ago)
+        (seen,) = server.findings("logins")
+        return seen.severity
+
+    with psycopg.connect(login_of(server, "rotated", "right")):
+        assert severity_after("stale", 70, 0) is NOTICE
+        outside.sql("alter role rotated password 'new'")
+        assert severity_after("right", -80, -160, -240, -320) is PROBLEM
+    outside.sql("drop role rotated")
+    (outside.folder / REFUSALS_FILE).unlink()
+
+
 def test_logins_that_fail_in_other_words_are_counted_together(server: Server) -> None:
     outside, round_of_agent = server.outside, rounds_of_agent(server)
     outside.sql(

@@ -406,7 +406,7 @@ def _lasting_refusals(server: CheckedServer) -> list[Row]:
 
 
 def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
-    """If the role has got a session since, only some clients are refused.
+    """If the role has just got a session, only some clients are refused.
 
     Of several causes for one name, the most frequent of those that refuse all is told.
     """

@@ -118,3 +118,6 @@ STALLED_BACKUP = 900
 
 MANY_REFUSALS, LASTING_REFUSALS, REFUSALS_GAP = 10, 55.0, 100.0
 """Logins keep being refused if so many were, over so many seconds, and with no gap of so many."""
+
+RECENT_LOGIN = 300.0
+"""For so many seconds, a session shows that its role can log in. It outlives a new password."""

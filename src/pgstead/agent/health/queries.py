@@ -18,7 +18,13 @@ from typing import Any
 from pgstead.agent.common.sql import SOCKET_FOLDER
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
-from pgstead.agent.health.limits import A_DAY, LASTING_REFUSALS, MISSING_SLOT, REFUSALS_GAP
+from pgstead.agent.health.limits import (
+    A_DAY,
+    LASTING_REFUSALS,
+    MISSING_SLOT,
+    RECENT_LOGIN,
+    REFUSALS_GAP,
+)
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, LOCKED_BY_DUMP
 from pgstead.agent.postgres.reserve import PASSING_REFUSALS
@@ -284,7 +290,8 @@ SELECT ARRAY(SELECT series FROM (
       WHEN starts_with(rolpassword, 'md5') THEN 'md5' ELSE cause END AS cause,
     name, count, last - first AS seconds,
     cause IN ('password', 'hba', 'allow_from', 'privileged') AND EXISTS (
-      SELECT FROM pg_stat_activity WHERE usename = name AND backend_start > to_timestamp(first)
+      SELECT FROM pg_stat_activity WHERE usename = name
+        AND backend_start > to_timestamp(greatest(first, last - {RECENT_LOGIN}))
         AND backend_type IN ('client backend', 'walsender')) AS admitted
   FROM json_to_recordset(
       pg_read_file({SOCKET_FOLDER} || '/{REFUSALS_FILE}', 0, 1048576, true)::json)
