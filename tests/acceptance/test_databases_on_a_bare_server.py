@@ -626,6 +626,54 @@ def test_logins_that_fail_in_other_words_are_counted_together(server: Server) ->
     (outside.folder / REFUSALS_FILE).unlink()
 
 
+def test_statements_that_fail_on_a_spoiled_connection_are_reported(server: Server) -> None:
+    outside, round_of_agent = server.outside, rounds_of_agent(server)
+    outside.sql("alter system set log_line_prefix = '%m [%p] %q%u@%d '")
+    outside.control("reload")
+    outside.sql(
+        "create role writer login password 'right'; create role viewer login password 'right'",
+        "alter role viewer set default_transaction_read_only = on",
+    )
+    with (
+        psycopg.connect(login_of(server, "writer", "right"), autocommit=True) as writer,
+        psycopg.connect(login_of(server, "viewer", "right"), autocommit=True) as viewer,
+    ):
+        writer.execute("create temp table cart (id int); prepare items as table cart")
+        writer.execute("alter table cart add note text; set default_transaction_read_only = on")
+        for seconds_ago in (70, 0):
+            for _ in range(5):
+                for client in (writer, viewer):
+                    with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+                        client.execute("create table refused ()")
+                with pytest.raises(psycopg.errors.FeatureNotSupported):
+                    writer.execute("execute items")
+                with pytest.raises(psycopg.errors.InvalidSqlStatementName):
+                    writer.execute("execute of_another_client")
+                with pytest.raises(psycopg.errors.DivisionByZero):
+                    writer.execute("select 1 / 0")
+            round_of_agent(seconds_ago)
+    assert not server.findings("statements")
+    outside.sql("create role pgbouncer")
+    assert {each.text: each.severity for each in server.findings("statements")} == {
+        "db: 10 writes of writer@postgres failed in 1 minute, since their transactions were"
+        " read-only": PROBLEM,
+        "db: 20 prepared statements of writer@postgres failed in 1 minute, since they were"
+        " outdated or mixed up": PROBLEM,
+    }
+    assert not server.findings("logins")
+    signal = outside.folder / "data/standby.signal"
+    signal.touch()
+    round_of_agent(0)
+    signal.unlink()
+    keys = [each.key for each in server.findings("statements")]
+    assert keys == ["prepared statements of writer@postgres"]
+    round_of_agent(-101)
+    assert not server.findings("statements")
+    outside.sql("drop role pgbouncer, writer, viewer", "alter system reset log_line_prefix")
+    outside.control("reload")
+    (outside.folder / REFUSALS_FILE).unlink()
+
+
 def test_logins_that_keep_being_refused_are_found_in_the_log(server: Server) -> None:
     outside, folder = server.outside, server.outside.folder
     outside.sql(

@@ -87,6 +87,12 @@ _REFUSALS = {
 }
 """Whose logins they are, and why they are refused, by the causes of `refused_logins.py`."""
 
+_SPOILED = {
+    "read_only": ("writes", "their transactions were read-only", "a client's SET"),
+    "prepared": ("prepared statements", "they were outdated or mixed up", "a prepared statement"),
+}
+"""What fails, why, and what may have stayed on the pooler's connections, by the other causes."""
+
 
 @dataclass(frozen=True)
 class CheckedServer:
@@ -430,7 +436,7 @@ def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
                 f"the FATAL lines in {log} say why",
                 key="failed sessions",
             )
-        elif series["cause"] != "expired":  # `_check_passwords` reports that
+        elif series["cause"] not in ("expired", *_SPOILED):  # other checks report those
             whose, why = _REFUSALS[series["cause"]]
             key = f"logins {whose} {shown_name(series['name'])}"
             finding = Finding(
@@ -442,6 +448,22 @@ def _check_refusals(server: CheckedServer) -> Iterator[Finding]:
             )
             by_key.setdefault(key, finding)
     yield from by_key.values()
+
+
+def _check_spoiled_pools(server: CheckedServer) -> Iterator[Finding]:
+    for series in _lasting_refusals(server):
+        cause, client = series["cause"], harmless(series["name"])
+        if cause not in _SPOILED or (cause == "read_only" and _is_on(server.facts["read_only"])):
+            continue
+        what, why, left = _SPOILED[cause]
+        key = f"{what} of {client}" if client else what
+        yield Finding(
+            f"{series['count']} {key} failed in {rough_span(series['seconds'])}, since {why}",
+            "statements",
+            f"{left} may have stayed on the pooler's connections: end that role's sessions, which"
+            f" {server.inspect('activity')} lists, or correct the application",
+            key=key,
+        )
 
 
 def invalid_database(name: str) -> Finding:
@@ -774,6 +796,7 @@ _OF_ALL: Sequence[Check] = (
     _check_connection_limits,
     _check_passwords,
     _check_refusals,
+    _check_spoiled_pools,
     _check_locks,
     _check_transactions,
     _check_checksums,

@@ -283,6 +283,7 @@ SELECT extract(epoch FROM now()) AS now,
 # The pooler's session that follows the passwords ends with an error, so one that lasts has its
 # rights. It lacks them for a while in the first `up`. An `error` may have been a failed start,
 # and in another language every FATAL line is taken for one.
+# Only with a pooler does one client's session reach others. Some are read-only on purpose.
 _NOTED_QUERY = f"""
 SELECT ARRAY(SELECT series FROM (
   SELECT CASE WHEN cause <> 'password' THEN cause
@@ -303,6 +304,13 @@ SELECT ARRAY(SELECT series FROM (
         AND application_name = 'pgbouncer-logins' AND query_start > backend_start + interval '3 s')
     WHEN cause = 'error' THEN current_setting('lc_messages') ~ '^(C|POSIX|en|$)'
       AND last > extract(epoch FROM pg_postmaster_start_time()) + {LASTING_REFUSALS}
+    WHEN cause IN ('read_only', 'prepared') THEN to_regrole('pgbouncer') IS NOT NULL
+      AND NOT EXISTS (
+        SELECT FROM pg_db_role_setting LEFT JOIN pg_authid who ON who.oid = setrole
+          LEFT JOIN pg_database place ON place.oid = setdatabase, unnest(setconfig) setting
+        WHERE cause = 'read_only' AND setting ~* '^default_transaction_read_only=(on|[ty1])'
+          AND (setrole = 0 OR starts_with(name, who.rolname || '@'))
+          AND (setdatabase = 0 OR starts_with(reverse(name), reverse('@' || place.datname))))
     WHEN cause = 'missing' THEN datname IS NULL
     WHEN cause = 'database_limit' THEN datconnlimit = 0
     WHEN cause = 'role_limit' THEN rolconnlimit = 0

@@ -1,12 +1,14 @@
 """The agent's task that notes whose logins the server or its poolers keep refusing.
 
 Only the log shows that: no statistic counts a refused login. The note has a series of refusals for
-each role or database. `health/checks.py` decides which of them matter.
+each role or database, also of the statements that a pool's spoiled connection refuses.
+`health/checks.py` decides which of them matter.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import time
 from collections import Counter
@@ -73,6 +75,20 @@ _BY_POOLER = (
 )
 """What `pooler/refusals.py` has the server log."""
 
+_ERROR = r"ERROR:  (?:\w{5}: )?"
+
+_SPOILED = {
+    "read_only": f"{_ERROR}cannot execute .{{1,63}} in a read-only transaction$",
+    "prepared": (
+        f"{_ERROR}(?:cached plan must not change result type"
+        f"|prepared statement {_NAME} (?:does not exist|already exists))$"
+    ),
+}
+"""What one client leaves on a pool's connection makes the statements of the next ones fail."""
+
+_CLIENT = r"\] (.{1,63}@.{1,63}?) ERROR:  "
+"""The role and the database, if `log_line_prefix` has them as in `tuning: auto`."""
+
 
 @task("refused-logins")
 def run_refused_logins(agent: Agent, settings: Mapping[str, Any]) -> None:
@@ -91,7 +107,9 @@ class RefusedLogins:
     """`log` is for `LogSearch`."""
 
     def __init__(self, data: str, sockets: str, **log: str) -> None:
-        self._log = LogSearch("|".join((*_REFUSALS.values(), _BY_POOLER)), data, **log)
+        patterns = (*_REFUSALS.values(), *_SPOILED.values(), _BY_POOLER)
+        self._log = LogSearch("|".join(patterns), data, **log)
+        self._standby_signal = f"{data}/standby.signal"
         self._file = f"{sockets}/{REFUSALS_FILE}"
         self._series: dict[tuple[str, str], dict[str, Any]] = {}
 
@@ -106,6 +124,8 @@ class RefusedLogins:
             new = {"cause": cause, "name": name, "first": now, "count": 0}
             series = current.setdefault((cause, name), new)
             series.update(last=now, count=series["count"] + count)
+        if os.path.exists(self._standby_signal):  # these must not count after its promotion
+            current = {key: series for key, series in current.items() if key[0] != "read_only"}
         longest = sorted(current, key=lambda key: -current[key]["count"])[:_MOST_SERIES]
         self._series = {key: current[key] for key in longest}
         if had_any or self._series:
@@ -120,6 +140,10 @@ class RefusedLogins:
             if match := re.search(_BY_POOLER, line):
                 counts[match[2], match[3]] += int(match[1])
                 continue
+            for cause, pattern in _SPOILED.items():
+                if re.search(pattern, line):
+                    client = re.search(_CLIENT, line)
+                    counts[cause, client[1] if client else ""] += 1
             for cause, pattern in _REFUSALS.items():
                 if match := re.search(pattern, line):
                     counts[cause, match[1]] += 1
