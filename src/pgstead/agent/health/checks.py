@@ -460,8 +460,9 @@ def _check_spoiled_pools(server: CheckedServer) -> Iterator[Finding]:
         yield Finding(
             f"{series['count']} {key} failed in {rough_span(series['seconds'])}, since {why}",
             "statements",
-            f"{left} may have stayed on the pooler's connections: end that role's sessions, which"
-            f" {server.inspect('activity')} lists, or correct the application",
+            f"{left} may have stayed on the pooler's connections: end the role's sessions with"
+            " pg_terminate_backend, or correct the statements that"
+            f" `pgstead logs {server.file} {server.machine}` shows",
             key=key,
         )
 
