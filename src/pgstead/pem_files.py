@@ -16,8 +16,8 @@ from pathlib import Path
 def pem_file(text: str) -> Iterator[str]:
     """A path under which `text` can be read by this process while the context lasts.
 
-    Some interfaces take certificates by path only. On Linux the path leads to memory. Elsewhere it
-    leads to a file in a private folder, which a kill leaves behind: give keys to `load_key_pair`.
+    Some interfaces take certificates by path only. If it can, the path leads to memory. Otherwise
+    it is a file in a private folder, which a kill leaves behind: give keys to `load_key_pair`.
     """
     if sys.platform == "linux" and _has_memory_files():
         with os.fdopen(os.memfd_create("pem"), "wb") as file:
@@ -50,12 +50,12 @@ def _has_memory_files() -> bool:
 
 
 def _encrypted(key: str, password: bytes) -> str:
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - not on Linux
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - start-up time
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 
     try:
         loaded = serialization.load_pem_private_key(key.encode(), None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         # Not chained: the parser's error may quote parts of the key.
         raise ssl.SSLError("the private key cannot be read") from None
     encryption = serialization.BestAvailableEncryption(password)

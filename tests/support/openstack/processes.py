@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import select
-import signal
 import socket
 import subprocess
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+
+import psutil
 
 from pgstead.run import tail
 from pgstead.waiting import wait
@@ -23,26 +24,27 @@ CONNECT_SECONDS = 1.0
 
 @dataclass(frozen=True)
 class Server:
-    """The process that serves, by what the system knows it by: its id may be another's soon."""
+    """The process that serves; psutil tells it from a later one with the same id."""
 
-    handle: int
+    process: psutil.Process
 
     def is_up(self) -> bool:
         """Whether it runs."""
-        return not self._has_ended(0)
+        with suppress(psutil.NoSuchProcess):
+            # Its sockets stay open until the last of its threads has ended.
+            is_zombie = self.process.status() == psutil.STATUS_ZOMBIE
+            return self.process.is_running() and not (is_zombie and self.process.num_threads() == 1)
+        return False
 
     def kill(self) -> None:
         """SIGKILL, unless it has ended already; returns when it has."""
-        if self.is_up():
-            signal.pidfd_send_signal(self.handle, signal.SIGKILL)
-        assert self._has_ended(STOP_SECONDS)
-
-    def _has_ended(self, seconds: float) -> bool:
-        return can_be_read(self.handle, seconds)
+        with suppress(psutil.NoSuchProcess):
+            self.process.kill()
+        wait(lambda: not self.is_up(), deadline=STOP_SECONDS, what="a service of the lab to end")
 
 
 def can_be_read(handle: int, seconds: float) -> bool:
-    """Whether there is something to read by then, or the end; as for a process that has ended."""
+    """Whether there is something to read by then, or the end."""
     polled = select.poll()
     polled.register(handle, select.POLLIN)
     return bool(polled.poll(seconds * 1000))
@@ -77,7 +79,6 @@ class Processes:
         """One that is down; returns when it answers."""
         gone = self.servers.pop(name)
         assert not gone.is_up(), name
-        os.close(gone.handle)
         self._fork(name)
         self._await(name)
 
@@ -93,7 +94,6 @@ class Processes:
         """End all of them. Nothing that they have is needed any more."""
         for server in self.servers.values():
             server.kill()
-            os.close(server.handle)
         for parent in self.parents.values():
             parent.kill()
             parent.communicate(timeout=STOP_SECONDS)
@@ -134,8 +134,8 @@ class Processes:
         line = os.read(told.fileno(), 100) if ready else b""
         assert line.endswith(b"\n"), f"{name} does not start: {self.said(name)}"
         try:
-            return Server(os.pidfd_open(int(line)))
-        except ProcessLookupError:
+            return Server(psutil.Process(int(line)))
+        except psutil.NoSuchProcess:
             raise AssertionError(f"{name} ended at once: {self.said(name)}") from None
 
     def _answers(self, name: str) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import cast
@@ -30,7 +29,7 @@ class Inside:
         if argv[0] != "python3" or "clock_settime" in argv[-2]:
             return self.answer
         done = subprocess.run(
-            [sys.executable, *argv[1:]],
+            ["/usr/bin/python3", *argv[1:]],  # as on a guest: portable builds lack pidfd_open
             capture_output=True,
             text=True,
             timeout=timeout,

@@ -9,7 +9,6 @@ folder.
 from __future__ import annotations
 
 import os
-import signal
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -128,13 +127,10 @@ def started_at(process: Process) -> float:
 
 def send(process: Process, number: int) -> None:
     """Send a signal to exactly that process; one that is gone is no error."""
+    # Portable builds of Python, such as conda's, have no `os.pidfd_open`.
     with suppress(ProcessLookupError):
-        handle = os.pidfd_open(process.pid)
-        try:
-            if alive(process):
-                signal.pidfd_send_signal(handle, number)
-        finally:
-            os.close(handle)
+        if alive(process):
+            os.kill(process.pid, number)
 
 
 def holders(lock: Path, among: Iterable[Process]) -> list[Process]:
