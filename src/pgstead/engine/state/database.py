@@ -11,6 +11,7 @@ import os
 import re
 import sqlite3
 import threading
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal
@@ -49,6 +50,8 @@ class Database:
             self.kind = "postgresql"
             self.where = _without_password(self._url)
             self._engine = _postgresql(self._url)
+        # A question that nobody waits for any more may still read after `close`.
+        weakref.finalize(self, self._engine.pool.dispose)
 
     def exists(self) -> bool:
         """Whether SQLite's file is there; a PostgreSQL database is taken to exist."""
@@ -71,7 +74,7 @@ class Database:
         with self.reading() as connection:
             connection.exec_driver_sql("PRAGMA journal_mode = WAL")
 
-    def read(self, statement: sa.Select[Any], **parameters: Any) -> list[sa.Row[Any]]:
+    def read(self, statement: sa.Executable, **parameters: Any) -> list[sa.Row[Any]]:
         """All rows of a query."""
         with self._guard, self.explained(), self._engine.connect() as connection:
             return list(connection.execute(statement, parameters).all())
@@ -141,7 +144,7 @@ class Database:
 
     def close(self) -> None:
         """Close all connections."""
-        self._engine.dispose()
+        self._engine.pool.dispose()
 
 
 def _without_password(url: sa.URL) -> str:
