@@ -217,7 +217,7 @@ def earlier_pgstead(before: str) -> Iterator[Path | None]:
         archive, program = Path(folder, "source.tar"), Path(folder, "pgstead")
         try:
             seconds(["git", "archive", f"--output={archive}", before, "src"], ROOT)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             note(f"failover: no comparison, {before} is neither a program nor a commit here")
             yield None
             return

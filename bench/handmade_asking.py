@@ -12,11 +12,10 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
-T = TypeVar("T")
 Connect = Callable[[str], psycopg.Connection[Any]]
 """Gives a connection of the role of that name to the role's own database."""
 
@@ -36,7 +35,7 @@ def elapsed() -> float:
     return round(since_boot - began / os.sysconf("SC_CLK_TCK"), 2)
 
 
-def until(
+def until[T](
     what: str, attempt: Callable[[], T | None], every: float = EVERY, within: float = DEADLINE
 ) -> T:
     """The first result of `attempt` that is not None, asked for `every` so many seconds.

@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from subprocess import PIPE, STDOUT
-from typing import Any, TypeVar
+from typing import Any
 
 import pgtune
 import psutil
@@ -39,7 +39,6 @@ from pgstead.errors import PgsteadError
 sys.path.append(str(ROOT / "tests"))
 from support.hosts.lab import NETWORK, PROXY, THREE, Host, running, why_not
 
-T = TypeVar("T")
 PARTS = ("settings", "costs")
 DEFAULTS, PGTUNE, OURS = "defaults", "PGTune", "pgstead"
 SINGLE, SENT, WAITED = "single server", "standbys", "synchronous replication"
@@ -185,7 +184,7 @@ def write_rows(file: Path, megabytes: int) -> str:
     return rf"\copy orders from {file}"
 
 
-def in_turn(sides: Mapping[str, T], rounds: int) -> Iterator[tuple[str, T]]:
+def in_turn[T](sides: Mapping[str, T], rounds: int) -> Iterator[tuple[str, T]]:
     """Each side once in each round; every other round goes backwards."""
     for number in range(rounds):
         yield from list(sides.items())[:: -1 if number % 2 else 1]

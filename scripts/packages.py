@@ -35,7 +35,8 @@ OF_TESTS = {
     "cc": "gcc",
     "pkg-config": "pkg-config",
     "/usr/include/libvirt/libvirt.h": "libvirt-dev",
-    f"{sysconfig.get_path('include')}/Python.h": "python3-dev",
+    f"{sysconfig.get_path('include')}/Python.h": f"python{sysconfig.get_python_version()}-dev",
+    "/usr/share/python-wheels": "python3-venv",  # for OpenStack's services
 }
 """A file or a program of each package."""
 

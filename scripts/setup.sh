@@ -38,16 +38,14 @@ venv_path() {
     fi
 }
 
-new_enough() {
-    as_nobody "$1" -c 'import sys; raise SystemExit(sys.version_info < (3, 11))'
-}
-
+# Prints the first Python on the PATH that is new enough, and that the servers' user can run.
 find_python() {
-    local candidate found
-    for candidate in /usr/bin/python3 python3.13 python3.12 python3.11 python3; do
-        found=$(command -v "$candidate") || continue
-        new_enough "$found" && echo "$found" && return
-    done
+    local candidate
+    while read -r candidate; do
+        as_nobody "$candidate" -c "import os, sys
+assert sys.version_info >= (${python_version/./, })
+print(os.path.realpath(sys.executable))" && return
+    done < <(type -ap "python$python_version" python3)
     return 1
 }
 
@@ -61,11 +59,7 @@ missing_packages() {
     has_program pgbackrest || echo pgbackrest # backups
     has_program gpg-agent || echo gpg gpg-agent # tests that sign an apt repository
     has_program nft || echo nftables # drills that cut a leader off
-    if [[ -z $python ]]; then
-        echo python3 python3-venv
-    elif [[ ! -x $venv/bin/python ]] && ! "$python" -c 'import ensurepip' 2>/dev/null; then
-        echo python3-venv
-    fi
+    "$python" -c 'import ensurepip' 2>/dev/null || echo "${python##*/}-venv"
 }
 
 # What tests with virtual machines and containers lack.
@@ -125,12 +119,12 @@ fingerprint() {
 make_venv() {
     local place=$venv/.pgstead-place
     [[ $venv == "$root/.venv" ]] || say "others cannot read $root: the virtual environment is $venv"
-    if [[ -f $place && $(cat "$place") != "$venv" ]]; then
-        "$python" -m venv --clear "$venv" # moved here from elsewhere: its scripts name the old place
-    elif [[ ! -x $venv/bin/pip ]]; then
+    # Its scripts name its place, and its packages are built for one version of Python.
+    if [[ ! -x $venv/bin/pip || ! $venv/bin/python -ef $python ]] ||
+        [[ -f $place && $(cat "$place") != "$venv" ]]; then
         mkdir -p "$(dirname "$venv")"
-        "$python" -m venv "$venv" || die "cannot make a virtual environment in $venv" \
-            "apt-get install python3-venv"
+        "$python" -m venv --clear "$venv" || die "cannot make a virtual environment in $venv" \
+            "apt-get install ${python##*/}-venv"
     fi
     echo "$venv" >"$place"
 }
@@ -255,9 +249,11 @@ main() {
     venv=$(venv_path)
     [[ $1 != path ]] || { echo "$venv" && return; }
     [[ $1 == run || $1 == dev ]] || die "unknown: $1" "setup.sh path, run or dev"
-    python=$(find_python) || python=
+    python_version=$(<"$root/.python-version")
+    python=$(find_python) ||
+        die "the PATH has no Python $python_version or newer that an unprivileged user can run" \
+            "docs/install.md says how to get it"
     install_packages missing
-    python=$(find_python) || die "no Python 3.11 or newer" "Debian 12, Ubuntu 24.04 or newer have one"
     install_venv "$1"
     compile_sources
     [[ $1 == dev ]] || return 0

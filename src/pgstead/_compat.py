@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Self, cast
+from typing import TYPE_CHECKING, Annotated, Self, TypeVar, cast
 
 from pydantic import AfterValidator
 
@@ -46,6 +46,10 @@ if TYPE_CHECKING:
     from pgstead.operations.session import Session
     from pgstead.platforms.base import Platform
     from pgstead.timings.settings import Settings
+
+M = TypeVar("M")
+R = TypeVar("R")
+T = TypeVar("T")
 
 PRIMARY_PORT = 5432
 

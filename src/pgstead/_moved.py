@@ -276,6 +276,10 @@ NAMES = {
         "operations.backups.take": "T R POINTS only_target backup backups verify restore_point"
         " points",
     },
+    "operations.backups.preview": {"_compat": "T"},
+    "operations.backups.take": {"_compat": "T R"},
+    "operations.interruption": {"_compat": "T"},
+    "operations.status.poller": {"_compat": "T"},
     "operations.backups.inventory": {"agent.common.units": "size_in_words=format_size"},
     "operations.backups.restore": {
         "clusters.patroni.appointment": "FORGOTTEN=LEADER_KEYS forget=forget_leader",
@@ -308,7 +312,7 @@ NAMES = {
         "operations.plan": "leaders",
     },
     "operations.sentinel": {
-        "_compat": "machines=sentinel_machines new_platform standing_still",
+        "_compat": "T machines=sentinel_machines new_platform standing_still",
         "operations.sentinel": "FreshGround=ReconnectingPlatform",
         "operations.status.sentinel_events": "events",
         "operations.session": "SPARED=DRILL",
@@ -343,6 +347,7 @@ NAMES = {
     "spec.guests": {"spec.expansion": "Guests"},
     "spec.interpolation": {"_compat": "has_reference"},
     "spec.models": {"_compat": "milliseconds"},
+    "spec.parser": {"_compat": "T M"},
     "spec.rules": {"_compat": "MANAGED PRIMARY_PORT refusals", "spec.cluster": "Finding risks"},
     "spec.timing_settings": {"_compat": "settings_of"},
     "spec.timing_target": {

@@ -25,14 +25,10 @@ from concurrent.futures import wait as wait_for
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar, overload
+from typing import overload
 
 from pgstead.computer import is_linux
 from pgstead.errors import NoAnswer
-
-K = TypeVar("K")
-T = TypeVar("T")
-D = TypeVar("D")
 
 SECONDS = 11.0
 """For all questions. With `GRACE` and the start of the process, a command answers within 15 s."""
@@ -162,7 +158,7 @@ def within(seconds: float = math.inf, *, share: float = 1.0, stretched: int = 0)
         _current.reset(token)
 
 
-class Question(Generic[T]):
+class Question[T]:
     """Calls `ask` in a thread, under the caller's deadline or an earlier one as for `within`."""
 
     def __init__(self, ask: Callable[[], T], seconds: float = math.inf, share: float = 1.0) -> None:
@@ -194,7 +190,7 @@ class Question(Generic[T]):
     def answer_or(self, late: T) -> T: ...
 
     @overload
-    def answer_or(self, late: D) -> T | D: ...
+    def answer_or[D](self, late: D) -> T | D: ...
 
     def answer_or(self, late: object) -> object:
         """The answer, or `late` if there is none in time. Raises what `ask` has raised."""
@@ -214,7 +210,7 @@ class Question(Generic[T]):
         return self._future.done()
 
 
-def answers(
+def answers[K, T, D](
     asked: Mapping[K, Callable[[], T]], late: D, seconds: float = math.inf
 ) -> dict[K, T | D]:
     """All answers, asked side by side, with `late` for each that does not come in time."""
@@ -222,7 +218,7 @@ def answers(
     return {name: question.answer_or(late) for name, question in questions.items()}
 
 
-def in_time(work: Callable[[], T], error: Callable[[], NoAnswer]) -> T:
+def in_time[T](work: Callable[[], T], error: Callable[[], NoAnswer]) -> T:
     """The result of `work`, under the caller's deadline or else one of `SECONDS`.
 
     Raises that `error` if `work` hangs outside of its questions. The caller's thread only waits, so
@@ -234,7 +230,7 @@ def in_time(work: Callable[[], T], error: Callable[[], NoAnswer]) -> T:
         raise error() from None
 
 
-def inheriting(function: Callable[[K], T]) -> Callable[[K], T]:
+def inheriting[K, T](function: Callable[[K], T]) -> Callable[[K], T]:
     """The function with the caller's deadline, for the threads of an executor."""
     context = contextvars.copy_context()
     return lambda value: context.copy().run(function, value)

@@ -5,18 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from concurrent.futures import wait as wait_for
-from typing import TypeVar
 
 from pgstead.deadline import inheriting
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 HESITATION = 0.5
 """Seconds after which the other servers are asked as well."""
 
 
-def first_answer(function: Callable[[V], K | None], values: Mapping[str, V]) -> K | None:
+def first_answer[V, K](function: Callable[[V], K | None], values: Mapping[str, V]) -> K | None:
     """The first answer that `function` gives for any of the values.
 
     One is asked first. If it has no answer, or is slow, all others are asked side by side;
@@ -35,17 +31,17 @@ def first_answer(function: Callable[[V], K | None], values: Mapping[str, V]) -> 
         pool.shutdown(wait=False)
 
 
-def together(function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K]:
+def together[V, K](function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K]:
     """`function` of every value, side by side: one that hangs does not delay the others."""
     return dict(zip(values, side_by_side(function, values.values()), strict=True))
 
 
-def for_each(function: Callable[[str], K], names: Iterable[str]) -> dict[str, K]:
+def for_each[K](function: Callable[[str], K], names: Iterable[str]) -> dict[str, K]:
     """As `together`, for a function that takes the names themselves."""
     return together(function, {name: name for name in names})
 
 
-def side_by_side(function: Callable[[V], K], values: Collection[V]) -> list[K]:
+def side_by_side[V, K](function: Callable[[V], K], values: Collection[V]) -> list[K]:
     """`function` of every value, in their order. An error is raised once all have ended."""
     with ThreadPoolExecutor(max(1, len(values))) as pool:
         return list(pool.map(inheriting(function), values))

@@ -10,12 +10,9 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from pgstead.agent.common.progress import Amount, Progress
 from pgstead.errors import Interrupted, NotReady, PgsteadError
-
-T = TypeVar("T")
 
 SHORTEST = 0.02
 LONGEST = 0.25
@@ -89,7 +86,7 @@ def waiting_for(what: str, deadline: float) -> Iterator[Wait]:
 
 
 @contextmanager
-def counting(what: str, items: Collection[T]) -> Iterator[Iterator[T]]:
+def counting[T](what: str, items: Collection[T]) -> Iterator[Iterator[T]]:
     """Work through items, with no limit for the whole, and show how many are done.
 
     Between two of them it raises `Interrupted` once the user wants the work to stop.
@@ -151,7 +148,7 @@ def rest_after(question_seconds: float) -> float:
     return min(4 * question_seconds, 120.0)
 
 
-def wait(
+def wait[T](
     ready: Callable[[], T | None],
     *,
     deadline: float,
@@ -225,7 +222,7 @@ def wait(
             seconds = min(seconds * 1.5, longest)
 
 
-def latest(
+def latest[T](
     look: Callable[[], T],
     enough: Callable[[T], bool],
     *,

@@ -193,7 +193,7 @@ class Lab:
             while time.monotonic() < deadline:
                 os.kill(pid, 0)
                 time.sleep(0.05)
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             return
 
     def start(self, name: str, **options: str) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 import psycopg
@@ -43,8 +43,6 @@ from support.agent_package import install_program
 from support.backup_server import USER, BackupServer, backup_server, held_archiver
 from support.namespaces import holding
 
-T = TypeVar("T")
-
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
@@ -72,7 +70,7 @@ def seen(server: BackupServer, *, thorough: bool = False) -> catalog.Backups:
     return catalog.backups_of("main", answer, 4096)
 
 
-def soon(condition: Callable[[], T], what: str) -> T:
+def soon[T](condition: Callable[[], T], what: str) -> T:
     return wait(lambda: condition() or None, deadline=120, what=what, interval=(0.1, 0.3))
 
 

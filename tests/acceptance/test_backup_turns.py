@@ -7,7 +7,6 @@ import shutil
 import signal
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 import psutil
 import pytest
@@ -16,8 +15,6 @@ from pgstead.waiting import wait
 from support.backups import SLOWLY, backed_up, catalog
 from support.memory import beside_file, stack_in_memory
 from support.stack import SMALL, Stack
-
-T = TypeVar("T")
 
 pytestmark = [
     pytest.mark.real,
@@ -30,7 +27,7 @@ MEMBERS = ("postgres-1", "postgres-2")
 SETTINGS, NOTES = "etc/pgbackrest/backups.json", "var/lib/pgbackrest/notes"
 
 
-def soon(condition: Callable[[], T], what: str, interval: tuple[float, float] = (0.1, 0.2)) -> T:
+def soon[T](condition: Callable[[], T], what: str, interval: tuple[float, float] = (0.1, 0.2)) -> T:
     return wait(lambda: condition() or None, deadline=180, what=what, interval=interval)
 
 

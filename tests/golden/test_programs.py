@@ -88,8 +88,8 @@ class Laid:
             target.write_text(self.text(file.content))
             target.chmod(file.mode)
         if os.geteuid() == 0:
-            for path in (self.folder, *self.folder.rglob("*")):
-                shutil.chown(path, self.user, pwd.getpwnam(self.user).pw_gid)
+            for entry in (self.folder, *self.folder.rglob("*")):
+                shutil.chown(entry, self.user, pwd.getpwnam(self.user).pw_gid)
 
     def place(self, path: str) -> Path:
         return self.folder / path.lstrip("/")

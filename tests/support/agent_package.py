@@ -26,6 +26,10 @@ def install_program(launcher: Path, *names: str) -> Path:
     return launcher
 
 
+_GIVEN = {*vars(builtins), "__file__", "__conditional_annotations__"}
+"""The names that Python itself gives a module."""
+
+
 def joined_files(program: str) -> dict[str, str]:
     """The code of each module in a text of `agent.joined`."""
     loads = (node.value for node in ast.parse(program).body if isinstance(node, ast.Expr))
@@ -40,7 +44,7 @@ def undefined_names(program: str) -> set[str]:
         table = symtable.symtable(code, module, "exec")
         bound = (name for name in table.get_symbols() if name.is_assigned() or name.is_imported())
         defined[module] = {name.get_name() for name in bound}
-        missing |= set(_globals(table)) - defined[module] - {*vars(builtins), "__file__"}
+        missing |= set(_globals(table)) - defined[module] - _GIVEN
         for node in ast.parse(code, feature_version=(3, 9)).body:
             if isinstance(node, ast.ImportFrom) and node.module.startswith("pgstead"):
                 missing |= {alias.name for alias in node.names} - defined[node.module]

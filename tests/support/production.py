@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import psycopg
 import pytest
@@ -27,8 +27,6 @@ from support.s3 import WEED, s3
 from support.stack import Stack
 from support.subscriber import SLOT, Subscriber, subscribing
 from support.webhook import Hook, webhook
-
-Answer = TypeVar("Answer")
 
 PAGE = Path(__file__).parents[2] / "docs/production.md"
 
@@ -60,7 +58,7 @@ def contents_at_rest(admin: str) -> Contents:
     return Contents({key: value for key, value in durable.items() if key[:5] != "app: "}, {}, {})
 
 
-def reconnecting(read: Callable[[], Answer]) -> Answer:
+def reconnecting[Answer](read: Callable[[], Answer]) -> Answer:
     """What a query answers. For some seconds after a host is lost, connections may still break."""
     errors: list[str] = []
 

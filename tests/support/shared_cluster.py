@@ -107,7 +107,7 @@ class _Cluster:
             self.built = self.exits.enter_context(contextmanager(self.build)(folder))
             self.first_file = self.stack.file.read_text()
             self.stack.becomes_whole(self.seconds)
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             self.failed_builds += 1
             self.remove(spoilt=True)
             raise

@@ -10,7 +10,6 @@ import inspect
 import re
 from collections.abc import Generator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from xdist.remote import Producer
@@ -83,8 +82,6 @@ AGAIN = Path("build/again.txt")
 
 GUARDS = frozenset({"guards_data", "guards_module"})
 """The markers of tests that CI must run, whatever `exemptions.py` lists."""
-
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -175,7 +172,9 @@ def pytest_make_collect_report(
     return _without_unlisted_skip((yield), collector.config)
 
 
-def _without_unlisted_skip(report: Report, config: pytest.Config) -> Report:
+def _without_unlisted_skip[Report: (pytest.TestReport, pytest.CollectReport)](
+    report: Report, config: pytest.Config
+) -> Report:
     if report.skipped and config.option.listed_skips_only and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if GUARDS.intersection(getattr(report, "keywords", ())):

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import wraps
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import ConfigDict, TypeAdapter, ValidationError
 
@@ -26,9 +26,6 @@ from pgstead.operations import moments
 from pgstead.operations.backups.restore_elsewhere import Talk
 from pgstead.operations.callbacks import Asking
 from pgstead.redaction import redact, remember_environment
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 Duration = float | str | timedelta
 """Seconds, or a text such as `90s` or `5m`."""
@@ -53,7 +50,7 @@ _log = logging.getLogger("pgstead")
 _log.addHandler(logging.NullHandler())  # or Python would print the warnings
 
 
-def public(function: Callable[P, T]) -> Callable[P, T]:
+def public[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Give a function what the command line does around each command."""
     signature = inspect.signature(function)
 
@@ -200,7 +197,7 @@ def yes_if(loss: str, **argument: bool) -> Callable[..., bool]:
     return accept
 
 
-def accepted(result: T | None) -> T:
+def accepted[T](result: T | None) -> T:
     """An operation returns None only if its question was answered with no."""
     assert result is not None  # noqa: S101 - the library never declines
     return result

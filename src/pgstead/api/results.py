@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from io import StringIO
-from typing import TypeVar
 
 from rich.console import Console
 
@@ -17,8 +16,6 @@ from pgstead.operations import results
 from pgstead.operations.plan import SavedPlan
 from pgstead.operations.plan_report import PlanReport
 from pgstead.redaction import redact
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +93,7 @@ def status_of(status: results.Status) -> Status:
     return Status(**{each.name: getattr(status, each.name) for each in fields(status)})
 
 
-def _printed(show: Callable[[T, Console], None], result: T) -> str:
+def _printed[T](show: Callable[[T, Console], None], result: T) -> str:
     """What a command prints into a pipe."""
     output = StringIO()
     show(result, Console(file=output, width=WIDE, color_system=None, force_jupyter=False))

@@ -70,6 +70,7 @@ from pgstead.operations.backups.restore import Restored
 from pgstead.operations.backups.restore_plan import Wanted
 from pgstead.operations.backups.restore_request import RestoreRequest
 from pgstead.operations.connect import certificate, strings
+from pgstead.operations.connect.certificate import Issued
 from pgstead.operations.failover import FailedOver
 from pgstead.operations.history import Timeline
 from pgstead.operations.imports import checks as import_checks
@@ -77,6 +78,7 @@ from pgstead.operations.imports import steps as import_steps
 from pgstead.operations.imports.ends import given_url
 from pgstead.operations.imports.record import Record
 from pgstead.operations.imports.run import Imported
+from pgstead.operations.rebuild import Rebuilt
 from pgstead.operations.results import Destroyed, SwitchedOver, Up
 from pgstead.operations.session import Session, open_session, running_session
 from pgstead.operations.sites import promote
@@ -208,7 +210,7 @@ class Stack:
         days: PositiveInt = certificate.DAYS,
         database: str | None = None,
         overwrite: bool = False,
-    ) -> certificate.Issued:
+    ) -> Issued:
         """Write a key and a client certificate with which a role logs in."""
         return certificate.for_role(
             self.file, role, path_of(folder), days=days, database=database, overwrite=overwrite
@@ -439,7 +441,7 @@ class Stack:
         return maintenance.end(self.file, host, say=say)
 
     @public
-    def rebuild(self, member: str) -> rebuild.Rebuilt:
+    def rebuild(self, member: str) -> Rebuilt:
         """Give a standby a new copy of the leader's data. Data that the leader lacks is kept."""
         return accepted(rebuild.rebuild(self.file, member, accept=yes, say=say))
 
@@ -557,7 +559,7 @@ class Stack:
         latest: bool = False,
         server: str | None = None,
         repository: Repository | None = None,
-    ) -> "Stack":
+    ) -> "Stack":  # noqa: UP037 - `public` reads it before the class exists
         """Restore into a new stack, whose file appears beside this one's. This one is unchanged."""
         wanted = Wanted(timestamp_of(to), to_point, server, repository=repository)
         RestoreRequest(self.file, wanted, latest).require_target()

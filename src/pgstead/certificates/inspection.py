@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -15,8 +14,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from pgstead.certificates.keys import key_kind
 from pgstead.certificates.types import CertificateInfo, CertificateRequest
 from pgstead.errors import SpecError
-
-E = TypeVar("E", bound=x509.ExtensionType)
 
 
 def load_certificate(pem: str, what: str = "certificate") -> x509.Certificate:
@@ -66,7 +63,7 @@ def signed_by(pem: str, authority: str) -> bool:
     """Whether the certificate was signed by this authority, given by its certificate."""
     try:
         load_certificate(pem).verify_directly_issued_by(load_certificate(authority))
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True
 
@@ -93,7 +90,7 @@ def is_authority(certificate: x509.Certificate) -> bool:
     return constraints is not None and constraints.ca
 
 
-def extension_of(certificate: x509.Certificate, kind: type[E]) -> E | None:
+def extension_of[E: x509.ExtensionType](certificate: x509.Certificate, kind: type[E]) -> E | None:
     """The value of its extension of that kind, if it has one."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value

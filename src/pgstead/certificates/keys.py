@@ -60,7 +60,7 @@ def load_key(pem: str, what: str) -> PrivateKey:
             f"the {what} is encrypted with a passphrase",
             hint="decrypt it first, e.g. `openssl pkey -in FILE -out FILE.plain`",
         ) from error
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         # Not chained: the parser's error may quote parts of the key.
         raise SpecError(
             f"the {what} is not a private key in PEM",

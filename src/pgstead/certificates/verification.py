@@ -45,7 +45,7 @@ def rejection(pair: KeyPair, *, strict: bool, client: bool = False) -> str:
         _shake_hands(client_context, server_context)
     except ssl.SSLCertVerificationError as error:
         return error.verify_message
-    except (ssl.SSLError, ValueError, TypeError):
+    except ssl.SSLError, ValueError, TypeError:
         return ""
     return ""
 

@@ -54,7 +54,7 @@ def _holds_a_stack(path: Path) -> bool:
         if path.suffix == ".json":
             document = json.loads(text)
             return isinstance(document, dict) and not document.keys().isdisjoint(_KEYS)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return bool(_CONTENT.search(text))  # without a parser: it would cost a tenth of a second
 

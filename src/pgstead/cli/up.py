@@ -80,7 +80,7 @@ def began() -> float:
         created = psutil.Process().create_time()
         # On Linux, create_time adds a boot time in whole seconds, so it is up to a second early.
         now = psutil.boot_time() + seconds_since_boot() if is_linux() else time.time()
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return time.monotonic()
     return time.monotonic() - (now - created)
 

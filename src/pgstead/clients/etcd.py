@@ -355,7 +355,7 @@ def _parsed(answer: Answer) -> dict[str, Any]:
     try:
         said = answer.json()
         reason = str(said.get("error") or said.get("message") or answer.text)
-    except (ClientError, AttributeError):
+    except ClientError, AttributeError:
         reason = answer.text.strip()[:300]
     error = EtcdError(f"{answer.asked}: etcd says: {reason}", reason)
     debug_log.note(error.message)  # the status alone does not tell which refusal it is

@@ -313,7 +313,7 @@ def _preference(tags: Mapping[str, Any]) -> tuple[bool, int]:
     """Whether a member may lead, and its priority (patroni.tags): `nofailover` wins if given."""
     try:
         priority = int(tags.get("failover_priority", 1))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         priority = 1
     barred = tags.get("nofailover")
     return (priority > 0 if barred is None else not barred), priority

@@ -146,7 +146,7 @@ def status_from(presence: str) -> AgentStatus:
         errors = {name: _line(one["error"]) for name, one in tasks.items() if one.get("error")}
         problems = tuple(map(_line, takeover_problems(tasks)))
         differs = bool(tasks.get("collations", {}).get("differs"))
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return AgentStatus(True, reason="its report cannot be read")
     facts = tasks.get(FAILOVER)
     if facts is None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from pgstead.agent.common.progress import Amount
 from pgstead.engine.resource import Step
@@ -23,13 +23,11 @@ class Decision(Protocol):
         """Why."""
 
 
-D = TypeVar("D", bound=Decision)
-
 DEADLINE = 90.0
 """Seconds for a cluster to become healthy by itself: more than Patroni's ttl and a restart."""
 
 
-def decided(
+def decided[D: Decision](
     decide: Callable[[], D],
     *,
     what: str,
@@ -54,7 +52,7 @@ def decided(
     return decision
 
 
-def wait_until_decided(
+def wait_until_decided[D: Decision](
     decide: Callable[[], D],
     *,
     what: str,

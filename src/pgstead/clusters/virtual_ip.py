@@ -41,7 +41,7 @@ class VirtualIp:
     @property
     def named_holders(self) -> tuple[str, ...]:
         """Each holder with its host."""
-        return tuple(map("{} on {}".format, self.holders, self.hosts)) or self.holders
+        return tuple(map("{} on {}".format, self.holders, self.hosts, strict=False)) or self.holders
 
     def __str__(self) -> str:
         """The address and its holders, in a sentence."""

@@ -10,7 +10,6 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import lru_cache
 from threading import Lock
-from typing import TypeVar
 from urllib.parse import parse_qsl
 
 from pgstead.agent.activity.periods import HOUR, MINUTE
@@ -26,8 +25,6 @@ from pgstead.operations import inspection
 from pgstead.operations.history import read_timeline
 from pgstead.operations.session import Session
 from pgstead.operations.status.poller import Slowly
-
-T = TypeVar("T")
 
 ACTIVITY, QUERIES, TABLES = 2.0, 15.0, 60.0
 """Seconds between two looks at each."""
@@ -174,11 +171,11 @@ class Inspector:
             self._rates.notice(seen, time.time())
         return seen
 
-    def _in_turn(self, ask: Callable[[Session], T]) -> T | PgsteadError:
+    def _in_turn[T](self, ask: Callable[[Session], T]) -> T | PgsteadError:
         with self._slow:
             return self._ask(ask)
 
-    def _ask(self, ask: Callable[[Session], T]) -> T | PgsteadError:
+    def _ask[T](self, ask: Callable[[Session], T]) -> T | PgsteadError:
         try:
             with self._session() as session:
                 return ask(session)

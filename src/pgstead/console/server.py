@@ -417,7 +417,7 @@ class Handler(BaseHTTPRequestHandler):
                 try:
                     said = json.loads(body or b"{}")
                     seen = str(said["seen"])
-                except (ValueError, KeyError, TypeError):
+                except ValueError, KeyError, TypeError:
                     return self._json(
                         HTTPStatus.BAD_REQUEST, {"error": "This request is not valid."}
                     )

@@ -8,11 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TypeVar
 
 from pgstead.drills.faults.members import LAG, LONG_READER, MemberFault
-
-T = TypeVar("T")
 
 FEWEST, MOST = 3, 6
 """Faults in a round."""
@@ -64,7 +61,7 @@ def schedule(
     """
     draw = Random(seed).random  # noqa: S311 - not for secrets
 
-    def pick(choices: Sequence[T]) -> T:
+    def pick[T](choices: Sequence[T]) -> T:
         return choices[int(draw() * len(choices))]
 
     standbys, count = range(1, members), pick(range(FEWEST, MOST + 1))

@@ -81,7 +81,7 @@ def release_of(image: Path) -> str:
     """The release of an image, e.g. `debian 13`, if its list has only Debian's PostgreSQL."""
     try:
         versions = read_lock(packages_of(image)).packages
-    except (SpecError, ValueError):
+    except SpecError, ValueError:
         return ""
     number = versions.get("base-files", "").partition(".")[0]
     return (

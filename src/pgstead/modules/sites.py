@@ -61,7 +61,7 @@ class Pairing:
 def pairing_of(materials: Materials) -> Pairing:
     """The record; an empty one for a stack that never had another site."""
     kept = _frozen(json.loads(materials.recall(_KEPT) or "{}"))
-    sites = {
+    sites: dict[str, Any] = {
         key: OtherSite(**_frozen(kept[key])) for key in ("other", "published") if kept.get(key)
     }
     return Pairing(**(kept | sites))

@@ -70,7 +70,7 @@ def recording(session: Session, begun: Record) -> Iterator[Record]:
     try:
         yield record
         record["outcome"] = record["outcome"] or "done"
-    except (Interrupted, KeyboardInterrupt):
+    except Interrupted, KeyboardInterrupt:
         record["outcome"] = "interrupted"
         raise
     except Exception as error:

@@ -148,7 +148,7 @@ def _applied(
 ) -> tuple[str, ...]:
     try:
         changed = work(AppliedJournal(session.state, number))
-    except (Interrupted, KeyboardInterrupt):
+    except Interrupted, KeyboardInterrupt:
         session.state.end_apply(number, "interrupted")
         raise
     except PgsteadError as error:

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import Interrupted, PgsteadError
 from pgstead.waiting import interruption
-
-T = TypeVar("T")
 
 Tell = Callable[[], None]
 """Tells the user that the work is about to stop."""
@@ -20,7 +17,7 @@ def nobody() -> None:
     """Tell nobody that the work is about to stop."""
 
 
-def stoppable(work: Callable[[], T], *, message: str, hint: str, tell: Tell = nobody) -> T:
+def stoppable[T](work: Callable[[], T], *, message: str, hint: str, tell: Tell = nobody) -> T:
     """Do the work and give its result. On Ctrl-C every wait within it ends, in all its threads.
 
     Then raises `Interrupted` with this message and hint, once the work has stopped.

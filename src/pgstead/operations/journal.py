@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pydantic_core import to_jsonable_python
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from pgstead.operations.imports import record as import_record
     from pgstead.operations.upgrades import members
 
-T = TypeVar("T")
 
 NAMES = ("restore", "filling", "etcd-restore", "upgrade", "restore-points")
 """The entries that pgstead 0.2 kept in the stack's folder, each as NAME.json."""
@@ -171,7 +170,7 @@ class Entry:
         return self.folder / f"{self.name}.json"
 
 
-class Work(Entry, Generic[T]):
+class Work[T](Entry):
     """The record of one of the `KINDS`. `load`, `write` and `clear` raise `Unreadable`."""
 
     def load(self) -> T | None:

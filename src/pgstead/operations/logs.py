@@ -385,7 +385,7 @@ def _etcd(raw: str) -> tuple[float | None, str]:
         said = json.loads(raw)
         at = datetime.fromisoformat(said.pop("ts")).timestamp()
         text = f"{said.pop('level').upper()}: {said.pop('msg')}"
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return None, raw
     said.pop("caller", None)
     return at, " ".join([text, *(f"{key}={value}" for key, value in said.items())])

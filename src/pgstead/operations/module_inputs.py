@@ -85,7 +85,7 @@ def _certificate(path: TreePath, text: str, address: str | None = None) -> Itera
         return
     try:
         addresses = read(text).addresses
-    except (SpecError, ValueError):
+    except SpecError, ValueError:
         words = "pgstead cannot read this certificate; check it with `openssl x509 -in FILE`"
         yield _Problem(path, words, may_work=True)
         return

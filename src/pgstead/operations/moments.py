@@ -75,7 +75,7 @@ def readings(text: str, now: float) -> list[datetime]:
     plain = " ".join(re.sub(r"(?<!\d),|,(?!\d)|[\[\]'\"]|\(.*\)", " ", plain).split())
     try:
         found = {one.timestamp(): one for one in _readings(plain, now)}
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         why = ": it has no time of day" if _is_day(plain, now) else ""
         raise SpecError(f"{text!r} is not a valid time{why}", hint=EXAMPLES) from None
     except LookupError as error:

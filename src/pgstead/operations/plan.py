@@ -324,7 +324,7 @@ def read(file: Path) -> SavedPlan | None:
     """The plan in a file, or None if the file is something else."""
     try:
         document = json.loads(file.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if not isinstance(document, Mapping) or "fingerprint" not in document:
         return None

@@ -7,7 +7,6 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from pgstead.agent.daemon.keys import HOLD_KEY
 from pgstead.agent.hosts.disks import quoted
@@ -26,8 +25,6 @@ from pgstead.sentinel.events import Log
 from pgstead.sentinel.lock import FileHold
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import pause
-
-T = TypeVar("T")
 
 HOST_SECONDS = 6.0
 """How long a look waits for a host's power: a second more than `platform.power.state` has."""
@@ -152,7 +149,7 @@ class ReconnectingPlatform:
         ):
             yield
 
-    def _ask(self, ask: Callable[[Platform], T]) -> T:
+    def _ask[T](self, ask: Callable[[Platform], T]) -> T:
         platform = self._made = self._made or self.make()
         try:
             return ask(platform)

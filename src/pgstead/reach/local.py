@@ -100,7 +100,7 @@ class LocalReach:
         try:
             with self.acting():
                 return place.read_bytes().decode(errors="replace")
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except OSError as error:
             raise PlatformError(f"{place} cannot be read: {error.strerror}") from error

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from pgstead import agent
 from pgstead.agent.common.progress import Amount
@@ -14,8 +13,6 @@ from pgstead.deadline import Question
 from pgstead.errors import PlatformError
 from pgstead.reach.base import Finished, Reach
 from pgstead.waiting import WORDS_AFTER, in_background, wait
-
-T = TypeVar("T")
 
 PATIENCE = 600.0
 """Seconds without progress after which a command is given up."""
@@ -71,7 +68,7 @@ class Counters:
         return first - self._least[key], first
 
 
-def call_patiently(
+def call_patiently[T](
     call: Callable[[], T], progress: Callable[[], Iterable[Amount]], *, what: str, patience: float
 ) -> T:
     """The result of a call that blocks. Raises `NotReady` once it makes no progress."""

@@ -140,7 +140,7 @@ def parse(lines: Iterable[str]) -> tuple[Event, ...]:
         try:
             fields = json.loads(line)
             event = Event(str(fields["at"]), Kind(fields["kind"]), str(fields["text"]))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             continue
         if "situation" not in fields and event.kind is Kind.SEEN:
             fields = _of_earlier_release(event.text)

@@ -73,7 +73,7 @@ def held(path: Path, command: str, as_owner: AsOwner = nullcontext) -> Iterator[
     try:
         with as_owner():
             number = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         yield
         return
     try:

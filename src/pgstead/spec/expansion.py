@@ -128,7 +128,7 @@ def _of_a_pair(cluster: Cluster, platform: Platform) -> Cluster:
     is_pair = postgres.members - never_leading(platform) == 2  # noqa: PLR2004 - one and another
     if not is_pair or given is None or "strict" in given.model_fields_set:
         return cluster
-    lenient = Synchronous(**given.model_dump() | {"strict": False})
+    lenient = Synchronous.model_validate(given.model_dump() | {"strict": False})
     return cluster.model_copy(
         update={"postgres": postgres.model_copy(update={"synchronous": lenient})}
     )
@@ -597,7 +597,7 @@ def with_passwords(
     monitored: bool = False,
 ) -> dict[str, Password]:
     """The passwords of a cluster, then those that only the stack file names."""
-    names = (*PASSWORDS, SENTINEL_PASSWORD) if watched else PASSWORDS
+    names: tuple[str, ...] = (*PASSWORDS, SENTINEL_PASSWORD) if watched else PASSWORDS
     names = (*names, POOLER_PASSWORD) if pooled else names
     names = (*names, METRICS_PASSWORD) if monitored else names
     return dict.fromkeys(names, generated) | given

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from pydantic import BaseModel, ValidationError
 
@@ -11,10 +10,8 @@ from pgstead.errors import SpecError
 from pgstead.spec.models import RESOLVED
 from pgstead.spec.source import SourceMap, Tree, TreePath
 
-M = TypeVar("M", bound=BaseModel)
 
-
-def parse(
+def parse[M: BaseModel](
     model: type[M], tree: Tree, source: SourceMap, path: TreePath = (), *, resolved: bool = False
 ) -> M:
     """The tree at `path` of a stack file as a `model`.
@@ -37,9 +34,6 @@ def parse(
         RESOLVED.reset(before)
 
 
-T = TypeVar("T")
-
-
 class Collected:
     """The problems of parts that do not depend on each other."""
 
@@ -48,7 +42,7 @@ class Collected:
         self._lines: dict[str, None] = {}
         self._hint: str | None = None
 
-    def attempt(self, part: Callable[[], T]) -> T | None:
+    def attempt[T](self, part: Callable[[], T]) -> T | None:
         """The result of `part`; None if it raised a `SpecError`, whose lines are collected."""
         try:
             return part()

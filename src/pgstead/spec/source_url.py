@@ -112,7 +112,7 @@ def _of_libpq(text: str) -> dict[str, str]:
 
     try:
         return {key: str(value) for key, value in psycopg.conninfo.conninfo_to_dict(text).items()}
-    except (psycopg.Error, UnicodeError):  # libpq's words would quote the password
+    except psycopg.Error, UnicodeError:  # libpq's words would quote the password
         raise ValueError(_UNREADABLE) from None
 
 
@@ -182,7 +182,7 @@ def _of_shell(text: str) -> dict[str, str]:
         variables = dict(one.split("=", 1) for one in words[:at])
         names = ["host=", "port=", "username=", "dbname=", "set=", "password", "no-password"]
         options, rest = getopt.gnu_getopt(words[at + 1 :], "h:p:U:d:wW", names)
-    except (ValueError, getopt.GetoptError):
+    except ValueError, getopt.GetoptError:
         raise ValueError(_UNREADABLE) from None
     if len(rest) > 1:
         raise ValueError("has more than one argument of psql; put the URL in quotes")

@@ -84,7 +84,7 @@ def opened(stack: Stack, pair: Pair) -> set[str]:
             try:
                 web.request("GET", page)
                 web.getresponse().read()
-            except (ssl.SSLError, ConnectionResetError, BrokenPipeError):
+            except ssl.SSLError, ConnectionResetError, BrokenPipeError:
                 continue
         found.add(name)
     return found

@@ -9,7 +9,6 @@ import fcntl
 import hashlib
 import os
 import shutil
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -22,6 +21,9 @@ from pgstead.run import run
 
 HERE = Path(__file__).parent
 LOCK = HERE / "requirements.lock"
+PYTHON = "/usr/bin/python3"
+"""As in a cloud, the services run on the distribution's: their pins have no builds for a newer."""
+
 DIGITS = 16
 COMPLETE = "complete"
 """The file in a folder of the cache that is whole; its time is when that was last used."""
@@ -78,7 +80,7 @@ class Environment:
 
 def digest() -> str:
     """What an environment is named after."""
-    parts = (sys.version.encode(), ENTRY_POINTS.encode(), LOCK.read_bytes())
+    parts = (run([PYTHON, "-VV"]).stdout.encode(), ENTRY_POINTS.encode(), LOCK.read_bytes())
     return hashlib.sha256(b"\0".join(parts)).hexdigest()[:DIGITS]
 
 
@@ -108,7 +110,7 @@ def locked(file: Path) -> Iterator[None]:
 
 def _install(made: Environment) -> None:
     shutil.rmtree(made.folder, ignore_errors=True)
-    run([sys.executable, "-m", "venv", made.folder], timeout=INSTALL_SECONDS)
+    run([PYTHON, "-m", "venv", made.folder], timeout=INSTALL_SECONDS)
     pip = (made.python, "-m", "pip", "install", "--quiet", *IMPATIENT)
     fast = (made.python, "-m", "uv", "pip", "install", "--quiet", "--no-cache")
     here = ("--compile-bytecode", f"--python={made.python}")

@@ -28,7 +28,7 @@ class Machines:
     ran: list[tuple[str, list[str]]] = field(default_factory=list)
     machine: str = ""
 
-    def reach(self, machine: str) -> "Machines":
+    def reach(self, machine: str) -> Machines:
         return Machines(self.ran, machine)
 
     def run(self, argv: list[str], *, timeout: float) -> Finished:

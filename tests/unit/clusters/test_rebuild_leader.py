@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from itertools import chain, repeat
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 
@@ -13,14 +13,13 @@ from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import rebuild_steps
 from pgstead.errors import NotReady
 
-T = TypeVar("T")
 Reply = tuple[str, str] | None
 """The state and the role that the leader's Patroni gives; None if it is silent."""
 
 PRIMARY = ("running", "primary")
 
 
-def in_turn(answers: Sequence[T]) -> Iterator[T]:
+def in_turn[T](answers: Sequence[T]) -> Iterator[T]:
     return chain(answers, repeat(answers[-1]))
 
 

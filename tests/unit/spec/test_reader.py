@@ -120,7 +120,7 @@ def test_aliases_and_merges_are_copies() -> None:
         ("a: &x [*x]", "this alias has no anchor"),
         ("? [1]\n: 2", "a key must be plain text"),
         ("a:\n  <<: 3", "`<<` merges mappings"),
-        ("a: " + "[" * 100_000, "nested more than 40 levels"),
+        ("a: " + "[" * 100_000, " nest"),  # a new libyaml refuses it first, in its own words
         ("a: " + "{b: " * 100 + "1" + "}" * 100, "nested more than 40 levels"),
     ],
 )

@@ -204,7 +204,8 @@ class LeaderChanges:
                 last = replace(last, lease=lease, lease_at=now)
             self._sightings[leader] = replace(last, at=now, request=_request(keys))
         ordered = sorted(records, key=moment) if leader == me else []
-        previous = next((each for each in reversed(ordered) if each.get("topic") == LEADER), {})
+        changes = (each for each in reversed(ordered) if each.get("topic") == LEADER)
+        previous: dict[str, Any] = next(changes, {})
         if leader != me or previous.get("leader") == me:
             self._leads_since = 0.0
             self._is_lost = None

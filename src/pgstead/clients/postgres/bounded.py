@@ -64,7 +64,7 @@ def send_upstream(connection: psycopg.Connection[Any], start: str, message: byte
     """Begin streaming with the command `start`, send one message of a standby, and end it."""
     server, statuses = connection.pgconn, psycopg.pq.ExecStatus
 
-    def results() -> Generator[Any, Any, None]:
+    def results() -> Generator[Any, Any]:
         """Up to the last one, or to the one that begins the stream."""
         while True:
             while server.flush() or server.is_busy():
@@ -76,7 +76,7 @@ def send_upstream(connection: psycopg.Connection[Any], start: str, message: byte
             if result.status == statuses.FATAL_ERROR:
                 raise psycopg.OperationalError(result.error_message.decode(errors="replace"))
 
-    def exchange() -> Generator[Any, Any, None]:
+    def exchange() -> Generator[Any, Any]:
         server.send_query(start.encode())
         yield from results()
         server.put_copy_data(message)

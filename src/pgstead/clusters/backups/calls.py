@@ -88,7 +88,7 @@ def ask(
 def _answer(machine: str, done: Finished) -> Any:
     try:
         said = json.loads(done.stdout.splitlines()[-1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         lines = done.stderr.strip().splitlines()
         said = {"error": lines[-1] if lines else f"exit code {done.code}"}
     if "error" not in said:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from pgstead import deadline
 from pgstead.agent.backups.damaged_pages import DamagedFile
@@ -35,8 +35,6 @@ from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.parallel import side_by_side
 from pgstead.spec.backup import Backup
 from pgstead.waiting import waiting_for
-
-T = TypeVar("T", bound="Servers | EtcdCluster")
 
 LONGEST = calls.LONGEST
 
@@ -171,7 +169,7 @@ def servers(session: StackView) -> tuple[Servers, ...]:
     )
 
 
-def _named(found: tuple[T, ...], name: str | None) -> tuple[T, ...]:
+def _named[T: Servers | EtcdCluster](found: tuple[T, ...], name: str | None) -> tuple[T, ...]:
     chosen = tuple(one for one in found if name in (None, one.name))
     if not chosen:
         names = ", ".join(one.name for one in found) or "no PostgreSQL server"
@@ -309,8 +307,8 @@ def _record_as(kind: type[Verified | NotChecked], record: Mapping[str, Any] | No
     if not record:
         return None
     known = {field.name: record[field.name] for field in fields(kind) if field.name in record}
-    lists = {name: tuple(value) for name, value in known.items() if isinstance(value, list)}
-    return kind(**known | lists)
+    known |= {name: tuple(value) for name, value in known.items() if isinstance(value, list)}
+    return kind(**known)
 
 
 def _best_first(target: Servers) -> Sequence[str]:

@@ -98,7 +98,7 @@ def take(
     """Take a snapshot now. Raises `NotReady` with why it failed."""
     try:
         machine = next(name for name, role in roles(cluster).items() if role == "leader")
-    except (ClientError, StopIteration):
+    except ClientError, StopIteration:
         raise NotReady(
             f"no member of etcd cluster {cluster.name} leads", hint="see `pgstead status`"
         ) from None

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from tempfile import SpooledTemporaryFile
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 import psycopg
 
@@ -23,8 +23,6 @@ from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.errors import Refused
 from pgstead.parallel import together
-
-T = TypeVar("T")
 
 BUCKETS = 1 << 16
 
@@ -70,7 +68,7 @@ GRANT SELECT, INSERT, UPDATE, DELETE ON {_VIEW} TO PUBLIC;
 GRANT SELECT ON {_LINES} TO PUBLIC"""
 
 
-def both(ask: Callable[[Database], T], one: Database, other: Database) -> tuple[T, T]:
+def both[T](ask: Callable[[Database], T], one: Database, other: Database) -> tuple[T, T]:
     """What both answer, asked side by side."""
     said = together(ask, {"one": one, "other": other})
     return said["one"], said["other"]
@@ -271,7 +269,7 @@ class _Writing:
             cursor.execute(statement.encode(), batch, prepare=False)
 
 
-def _listed(database: Database, table: Table, query: str) -> Generator[tuple[Any, ...], None, None]:
+def _listed(database: Database, table: Table, query: str) -> Generator[tuple[Any, ...]]:
     with (
         owners.reading(database, table.name, query) as as_owner,
         database.errors(),

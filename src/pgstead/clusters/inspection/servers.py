@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, LiteralString, TypeVar, cast
+from typing import Any, LiteralString, cast
 
 from pgstead import deadline
 from pgstead.clients.postgres import CONNECT_SECONDS, INVALID_DATABASE, PostgresClient
@@ -21,8 +21,6 @@ from pgstead.clusters.postgres.provider import Target, connected
 from pgstead.errors import ClientError, NotReady
 from pgstead.redaction import redact
 from pgstead.waiting import wait
-
-T = TypeVar("T")
 
 FULL = "too many clients"
 
@@ -136,7 +134,7 @@ def reason(error: ClientError) -> str:
     return texts.printable(redact(text))
 
 
-def ask_servers(
+def ask_servers[T](
     servers: Sequence[Server], ask: Callable[[Server], T], seconds: float
 ) -> tuple[dict[str, T], tuple[Unanswered, ...]]:
     """The answers by machine, and who gave none in time. Raises `ClientError` if nobody did."""

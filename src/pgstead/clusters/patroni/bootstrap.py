@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from pgstead import agent
 from pgstead.clusters.etcd.view import as_root
@@ -27,8 +26,6 @@ from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user
 from pgstead.waiting import pause, rest_after
-
-T = TypeVar("T")
 
 BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
@@ -68,7 +65,7 @@ class Attempts:
     def _overdue(self) -> float:
         return time.monotonic() - self._began - _USUAL_SECONDS
 
-    def ask(self, question: Callable[[], T]) -> T:
+    def ask[T](self, question: Callable[[], T]) -> T:
         """Ask the members, with longer timeouts if the start takes longer than usual."""
         with within(stretched=_STRETCH if self._overdue > 0 else 0):
             return question()

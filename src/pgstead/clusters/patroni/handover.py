@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from pgstead import debug_log
 from pgstead.agent.common.progress import Amount
@@ -49,8 +49,6 @@ from pgstead.reach.base import as_user
 from pgstead.reach.work import LONGEST, call_patiently
 from pgstead.redaction import redact
 from pgstead.waiting import pause, wait, waiting_for
-
-T = TypeVar("T")
 
 RESTART_SECONDS = 60
 
@@ -163,7 +161,7 @@ class _Declined(ClientError):
     """Patroni found the successor unfit at that moment, and stopped nothing."""
 
 
-def _despite_declines(
+def _despite_declines[T](
     switch: Callable[[], T], catch_up: Callable[[], None], leader: str, successor: str
 ) -> T:
     """Patroni checks a successor only once, and waits 2 s for its answer.

@@ -184,7 +184,7 @@ class Data:
                 settings["postgresql"].get("bin_dir") or "",
                 "recovery_conf" in settings["postgresql"],
             )
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise PlatformError(f"{real_path(reach, file)} names no data folder") from None
 
     def damage(self) -> str:

@@ -212,7 +212,7 @@ def lowers(name: str, before: Any, after: Any) -> bool:
 def _number(value: Any, default: int) -> int:
     try:
         return default if value is None else int(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return default
 
 

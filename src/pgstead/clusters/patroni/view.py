@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from pgstead import debug_log
 from pgstead.agent.failover.cluster import switch_text
@@ -17,8 +17,6 @@ from pgstead.errors import ClientError
 from pgstead.membership import PatroniMember, is_following
 from pgstead.parallel import first_answer, together
 from pgstead.spec.parameters.known import may_need_restart
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +32,7 @@ def ask(scope: PatroniScope) -> tuple[ClusterView, dict[str, Any]] | None:
     return _first_answer(scope, lambda client: (client.cluster(), client.config()))
 
 
-def _first_answer(scope: PatroniScope, question: Callable[[PatroniClient], T]) -> T | None:
+def _first_answer[T](scope: PatroniScope, question: Callable[[PatroniClient], T]) -> T | None:
     """All members know the same, so one answer is enough."""
 
     def ask_member(member: PatroniMember) -> T | None:
@@ -126,7 +124,7 @@ def serves(scope: PatroniScope, name: str) -> bool:
 def _count(dynamic: Mapping[str, Any]) -> int:
     try:
         return int(dynamic.get("synchronous_node_count") or 1)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return 1
 
 

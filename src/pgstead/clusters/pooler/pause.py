@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Self, TypeAlias
+from typing import Self
 
 from pgstead.agent.pooler.console import is_logging_in
 from pgstead.clients import pgbouncer
@@ -45,7 +45,7 @@ _SERVED_SECONDS = 1.0
 
 _QUICKLY = (0.05, 0.1)
 
-Pooled: TypeAlias = PatroniScope | StandaloneServer
+type Pooled = PatroniScope | StandaloneServer
 
 
 class Pause:

@@ -73,7 +73,7 @@ def parse_key(text: str, where: str) -> bytes:
     """A key from its text. Raises `StateError`, which says `where` it was, but not the text."""
     try:
         key = base64.b64decode(text.strip().encode(), altchars=b"-_", validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         key = b""
     if len(key) != KEY_BYTES:
         raise StateError(

@@ -9,11 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
-from typing import TypeVar
 
 from pgstead.machine import replace_tokens
-
-T = TypeVar("T")
 
 _MARK = re.compile("\0(\\d+)\0")
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
@@ -22,7 +19,7 @@ _WORD = r"[\w=-]+"
 """The characters of pgstead's passwords."""
 
 
-def read_back(made: str, texts: Mapping[T, str], there: str) -> dict[T, str]:
+def read_back[T](made: str, texts: Mapping[T, str], there: str) -> dict[T, str]:
     """Find in `there` what is in the places where `made` has the `texts`; skip what is not found.
 
     `made` may contain tokens (`machine.path`). PEM blocks are found with those that follow them.

@@ -96,7 +96,7 @@ def _version_in(text: str) -> Version | None:
     try:
         header = json.loads(text.partition("\n")[0])
         newer, version = header["format"] > FORMAT, str(header["version"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
     if newer:
         raise StateError(
@@ -154,7 +154,7 @@ def _decrypted(version: Version, name: str, text: str, passphrases: Iterable[str
     for passphrase in passphrases:
         try:
             return _cipher(passphrase, version.lineage).decrypt(name, base64.b64decode(text))
-        except (StateError, ValueError):
+        except StateError, ValueError:
             continue
     return None
 

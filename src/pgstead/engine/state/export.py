@@ -224,7 +224,7 @@ def _read(source: Path) -> tuple[dict[str, Any], bytes]:
         sound = _is_sound(header)
     except OSError as error:
         raise StateError(f"cannot read {source}: {error.strerror}") from error
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         sound = False
     if not sound:
         raise StateError(

@@ -85,7 +85,7 @@ def this_process(command: str) -> Holder:
     """This process as a holder."""
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         user = str(os.geteuid())  # a user without an entry in the password database
     return Holder(command, os.getpid(), user, socket.gethostname(), datetime.now(UTC))
 
@@ -263,7 +263,7 @@ class FileLocking:
         """Who wrote the file last, unless that process is known to be dead."""
         try:
             holder = Holder.from_dict(json.loads(self._path.read_text(encoding="utf-8")))
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return None
         return None if holder.has_ended else holder
 

@@ -24,5 +24,5 @@ def parameters_in(text: str) -> dict[str, str]:
     try:
         found = json.loads(text.removeprefix(_HEAD))["postgresql"]["parameters"]
         return {name: str(value) for name, value in found.items() if name.isidentifier()}
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return {}

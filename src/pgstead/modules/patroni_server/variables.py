@@ -359,7 +359,9 @@ class Patroni(Model):
     def timings(self) -> plain.Patroni:
         """Its timings, in seconds."""
         found = reads("patroni", self, module=True)
-        return plain.Patroni(**found | ({"watchdog_mode": "off"} if self.watchdog == "off" else {}))
+        if self.watchdog == "off":
+            found["watchdog_mode"] = "off"
+        return plain.Patroni(**found)
 
     def replication(self, members: int, never_leading: int = 0) -> plain.Replication:
         """Who confirms a write in a cluster of so many members."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
-from typing import Any, Literal, Self, TypeVar, cast
+from typing import Any, Literal, Self, cast
 
 from pydantic import Field, model_validator
 
@@ -118,10 +118,7 @@ class KvmPatroniServer(KvmGuest, PatroniServer):
             yield ("postgres", "certificate"), words
 
 
-M = TypeVar("M", bound=Model)
-
-
-def _narrowed(variables: Model, model: type[M]) -> M:
+def _narrowed[M: Model](variables: Model, model: type[M]) -> M:
     """Checked variables without the keys that their class adds to `model`."""
     values = {name: getattr(variables, name) for name in model.model_fields}
     written = variables.model_fields_set & values.keys()
@@ -137,7 +134,7 @@ def _given(variables: Any, path: tuple[str, ...]) -> Any:
     return variables
 
 
-def _with(variables: M, path: tuple[str, ...], value: object) -> M:
+def _with[M: Model](variables: M, path: tuple[str, ...], value: object) -> M:
     key, below = path[0], path[1:]
     changed = _with(getattr(variables, key), below, value) if below else value
     return variables.model_copy(update={key: changed})

@@ -93,6 +93,6 @@ def _lacks_address_as_name(s3: S3) -> bool:
         text = ssl.get_server_certificate((address, s3.server.port or 443), timeout=CONNECT_SECONDS)
         certificate = x509.load_pem_x509_certificate(text.encode())
         others = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, ValueError, x509.ExtensionNotFound):
+    except OSError, ValueError, x509.ExtensionNotFound:
         return False
     return address not in others.get_values_for_type(x509.DNSName)

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pgstead.clusters.backups import calls
 from pgstead.clusters.backups.calls import LONGEST
@@ -44,10 +44,8 @@ NOTE = f"{NOTES}/preview"
 TOUCH = 15.0
 """Seconds between two touches."""
 
-T = TypeVar("T")
 
-
-def preview(
+def preview[T](
     file: Path,
     wanted: Wanted,
     look: Callable[[Restoring, str], T],

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from pgstead.agent.backups.repository_names import backups_title
 from pgstead.clients.postgres import connect
@@ -28,10 +27,6 @@ from pgstead.operations.command_records import record_command
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites.refusals import refuse_following
-
-T = TypeVar("T", bound="Servers | EtcdCluster")
-
-R = TypeVar("R")
 
 POINTS = "restore-points.json"
 """The file in which pgstead 0.2 kept the times of restore points."""
@@ -75,7 +70,7 @@ def backup(
     )
 
 
-def _on_each(
+def _on_each[T: Servers | EtcdCluster, R](
     file: Path,
     name: str | None,
     work: Callable[[Session, T, str], R],
@@ -111,7 +106,7 @@ def full_backups(session: Session, target: Servers, say: Callable[[str], None]) 
     _in_each(partial(_taken, session, target, full=True, say=say), repositories_of(session))
 
 
-def _in_each(work: Callable[[str], R], repositories: Sequence[str]) -> list[R]:
+def _in_each[R](work: Callable[[str], R], repositories: Sequence[str]) -> list[R]:
     """The work in each repository. If it fails in one, the other gets its turn all the same."""
     done, failures = {}, {}
     for name in repositories:

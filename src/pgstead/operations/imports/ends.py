@@ -218,7 +218,7 @@ class Ends:
         for key in (one for one in _FILES if given.get(one, "system") != "system"):
             try:
                 text = Path(given[key]).read_text("utf-8")
-            except (OSError, UnicodeError):
+            except OSError, UnicodeError:
                 raise SpecError(f"{key} of the source cannot be read: {given[key]}") from None
             if key == "sslkey" and (password := self.source.parameters.get("sslpassword")):
                 text = _decrypted(text, password)

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from pgstead import deadline
 from pgstead.agent.health.finding import Finding
@@ -24,8 +23,6 @@ from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
 from pgstead.operations.results import Status
 from pgstead.operations.session import Session, open_session, state_is_silent
 from pgstead.operations.status.report import status
-
-T = TypeVar("T")
 
 EVERY = 0.4
 """Seconds from one look to the next: a change is seen within half a second."""
@@ -64,7 +61,7 @@ class Look:
     mistake: SpecError | None = None
 
 
-class Slowly(Generic[T]):
+class Slowly[T]:
     """Something that takes long to find out: `find` runs in a thread of its own, now and then.
 
     Where it gives None, what was found before stays.

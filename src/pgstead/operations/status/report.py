@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from pgstead import deadline
 from pgstead.agent.health.checks import shown_name
@@ -58,7 +58,6 @@ from pgstead.operations.status.survey import (
 from pgstead.platforms.base import HasHosts, Platform
 from pgstead.spec.backup import limits_by_repository
 
-T = TypeVar("T")
 _OUTDATED_SECONDS = 5.0
 SHOWN_EVENTS = 5
 """How many of the sentinel's latest events are shown, and how many of the agents'."""
@@ -89,7 +88,7 @@ def _status(
     real = conditions and session.platform.has_servers
     parts: dict[str, Question[Any]] = {}
 
-    def ask(what: str, question: Callable[[], T]) -> Question[T]:
+    def ask[T](what: str, question: Callable[[], T]) -> Question[T]:
         parts[what] = Question(question)
         return parts[what]
 

@@ -193,7 +193,7 @@ class _Upgrade:
             for name, machine in self.machines.items()
         }
 
-    def steps(self) -> Generator[Step, None, None]:
+    def steps(self) -> Generator[Step]:
         """Steps until no server is behind."""
         while True:
             seen: dict[str, tuple[Program, ...]] = {}

@@ -214,7 +214,7 @@ class Binaries:
     def _known(self) -> dict[str, str]:
         try:
             content = json.loads(read_file(self._versions_file) or "{}")
-        except (ValueError, OSError):
+        except ValueError, OSError:
             return {}
         return dict(content) if isinstance(content, dict) else {}
 

@@ -101,7 +101,7 @@ def read_card(places: MachinePlaces) -> Card | None:
             return None
         services = tuple(ServiceCard(**one) for one in content.pop("services"))
         return Card(**{**content, "data": tuple(content["data"]), "services": services})
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         return None
 
 

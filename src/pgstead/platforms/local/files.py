@@ -76,7 +76,7 @@ def read_file(path: Path) -> str | None:
     """The text of a file, or None where there is none."""
     try:
         return path.read_bytes().decode(errors="replace")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -88,7 +88,7 @@ def _readable(status: os.stat_result, account: Account) -> bool:
 def _is_current(place: Path) -> bool:
     try:
         return bool(json.loads((place / MADE_FROM).read_text()) == _installed())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

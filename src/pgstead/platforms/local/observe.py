@@ -135,7 +135,7 @@ def _file(path: Path, secret: Callable[[str], str] | None, wanted: File | None) 
 def _mode(path: Path) -> str | None:
     try:
         return octal(stat.S_IMODE(path.stat().st_mode))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

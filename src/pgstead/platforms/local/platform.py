@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -143,7 +142,7 @@ class LocalPlatform:
             self.kind,
             self.binaries.versions(),
             lacks_locale=self._lacks_locale,
-            verifies_strictly=lambda: sys.version_info >= (3, 13),
+            verifies_strictly=lambda: True,  # Patroni runs in this Python
             lacks_extension=self.binaries.lacks_extension,
         )
 

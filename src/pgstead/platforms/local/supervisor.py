@@ -115,7 +115,7 @@ class Supervisor:
         """Whether it runs and accepts commands."""
         try:
             self._call("getState", timeout=5.0)
-        except (NotListeningError, xmlrpc.client.Fault):  # the latter while it shuts down
+        except NotListeningError, xmlrpc.client.Fault:  # the latter while it shuts down
             return False
         return True
 
@@ -224,7 +224,7 @@ class Supervisor:
         """The supervisor's process id; None if it does not run."""
         try:
             return int(self._call("getPID"))
-        except (NotListeningError, xmlrpc.client.Fault):
+        except NotListeningError, xmlrpc.client.Fault:
             return None
 
     @property

@@ -6,7 +6,7 @@ import ipaddress
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from pgstead.errors import PlatformError
 from pgstead.platforms.openstack.connection import Cloud
@@ -14,8 +14,6 @@ from pgstead.platforms.openstack.errors import explained
 from pgstead.spec.nearest import suggestion
 
 PORTS, SECURITY_GROUPS, SERVER_GROUPS = "ports", "security groups", "server groups"
-
-Thing = TypeVar("Thing", bound="Named")
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +197,9 @@ class Catalog:
 
     # -- lists
 
-    def _all(self, kind: str, ask: Callable[[], Iterable[Thing]]) -> tuple[Thing, ...]:
+    def _all[Thing: Named](
+        self, kind: str, ask: Callable[[], Iterable[Thing]]
+    ) -> tuple[Thing, ...]:
         with self._guard:
             if kind not in self._lists:
                 with explained(f"list of {kind}"):
@@ -288,7 +288,7 @@ def _rule(rule: Mapping[str, Any]) -> Rule:
     return Rule(int(first or 0), int(last or 0), str(source))
 
 
-def _find(found: Iterable[Thing], wanted: str, what: str) -> Thing:
+def _find[Thing: Named](found: Iterable[Thing], wanted: str, what: str) -> Thing:
     """The one with that id, or else with that name, which must be unique."""
     known = list(found)
     same = [one for one in known if one.id == wanted] or [o for o in known if o.name == wanted]

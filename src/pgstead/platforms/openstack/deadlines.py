@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from pgstead.waiting import latest
 
@@ -24,9 +24,6 @@ class Begun:
     name: str
     status: str
     created: datetime
-
-
-B = TypeVar("B", bound=Begun)
 
 
 def now() -> datetime:
@@ -51,7 +48,7 @@ def left(began: datetime, seconds: float) -> float:
     return min(max(seconds - age, 0.0), seconds)
 
 
-def settled(
+def settled[B: Begun](
     begun: B, look: Callable[[], B | None], making: Collection[str], seconds: float
 ) -> B | None:
     """Wait until the cloud has finished creating it; gives it as it is then, None if it is gone.
