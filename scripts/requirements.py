@@ -1,4 +1,4 @@
-"""Print requirements for pip. Older pips (Debian 12, Ubuntu 24.04) cannot read dependency groups.
+"""Print requirements for pip.
 
 `build`, `run`, `dev` and `libvirt` print that part of requirements.lock, with its hashes.
 `wanted` prints all that pyproject.toml asks for, from which the lock is made.

@@ -43,10 +43,13 @@ jobs:
           fetch-depth: 0 # tests install earlier releases from the history
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # `make dev` takes an S3 server and newer versions of PostgreSQL from conda-forge.
+      # Python, an S3 server and newer versions of PostgreSQL come from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - run: &python |
+          micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3.*[0-9] /usr/local/bin/
       - run: make ${{ matrix.target }}
       - uses: actions/upload-artifact@v4
         if: always()
@@ -55,13 +58,10 @@ jobs:
           path: build/*.xml
 
   package:
-    name: make package, Python ${{ matrix.python }}
+    name: make package
     runs-on: ubuntu-latest
     timeout-minutes: 20
     container: debian:12
-    strategy:
-      matrix:
-        python: ["3.11", "3.14"]
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v5
@@ -70,10 +70,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: micromamba create --yes --prefix /opt/python --channel conda-forge python=${{ matrix.python }}
-      - run: make package PYTHON=/opt/python/bin/python
+      - run: *python
+      - run: make package
       - uses: actions/upload-artifact@v4
-        if: matrix.python == '3.11'
         with:
           name: dist
           path: dist/
