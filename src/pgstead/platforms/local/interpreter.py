@@ -165,8 +165,9 @@ def _base(made: Path, place: Path) -> Path:
     program.write_bytes(_beside_its_libraries(python.resolve().read_bytes(), base / "lib"))
     program.chmod(0o755)
     _copy_folder(Path(os.__file__).parent, copy / "lib" / _PYTHON, "site-packages", "test")
-    for library in (base / "lib").glob("libpython*"):
-        _link_or_copy(str(library), str(copy / "lib" / library.name))
+    for library in (base / "lib").glob("lib*.so*"):  # conda's has its own OpenSSL and SQLite
+        if library.is_file():
+            _link_or_copy(str(library.resolve()), str(copy / "lib" / library.name))
     return place / "base" / "bin" / _PYTHON
 
 
