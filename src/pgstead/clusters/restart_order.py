@@ -18,7 +18,7 @@ from pgstead.engine.plan import MACHINE, RUNNING, Action, Change, Difference, Ph
 from pgstead.engine.resource import EVERY_SERVICE
 from pgstead.machine import Machine, OnChange
 from pgstead.platforms.guests.attributes import OFF, POWER
-from pgstead.platforms.software import UNSUPERVISED, actions
+from pgstead.platforms.software import OUTDATED, UNSUPERVISED, actions
 
 POSTGRESQL = frozenset({EVERY_SERVICE, "patroni", "postgres"})
 """PostgreSQL stops with each of these services."""
@@ -40,8 +40,10 @@ def stopped_services(machine: Machine, changed: Mapping[str, OnChange]) -> froze
             return frozenset({EVERY_SERVICE})
     todo = actions(machine.software, changed)
     stopped = frozenset((*todo.restart, *todo.retire))
-    # PostgreSQL runs on while its supervisor takes Patroni over.
-    return stopped - {"patroni"} if all(key.startswith(RUNNING) for key in changed) else stopped
+    # PostgreSQL runs on while its supervisor takes Patroni over, whatever else is reloaded.
+    others = {key: how for key, how in changed.items() if not key.startswith(RUNNING)}
+    besides = actions(machine.software, others)
+    return stopped if "patroni" in (*besides.restart, *besides.retire) else stopped - {"patroni"}
 
 
 def stopped_by(change: Change, machine: Machine) -> frozenset[str]:
@@ -54,7 +56,7 @@ def stopped_by(change: Change, machine: Machine) -> frozenset[str]:
     return frozenset(
         service
         for service in stopped_services(machine, change.changed)
-        if before.get(f"{RUNNING}{service}", UNSUPERVISED) == UNSUPERVISED
+        if before.get(f"{RUNNING}{service}", UNSUPERVISED) in (UNSUPERVISED, OUTDATED)
         or all(service != wanted.name for wanted in machine.software.services)
     )
 

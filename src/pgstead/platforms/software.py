@@ -42,6 +42,8 @@ PRESENT = "present"
 RUNNING = "running"
 STOPPED = "stopped"
 UNSUPERVISED = "unsupervised"
+OUTDATED = "outdated"
+"""Of a Patroni that runs in an earlier Python than its environment has now."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -234,6 +234,9 @@ def test_only_what_stops_patroni_or_the_machine_stops_postgresql(tmp_path: Path)
     assert stopped("service:clock", "file:/etc/patroni/identity.yml") == {"clock", "patroni"}
     assert stopped("service:clock", "memory") == {EVERY_SERVICE}
     assert stopped("running:patroni") == set(), "it is only taken over"
+    reloaded = {"file:/etc/patroni/identity.yml": OnChange.RELOAD}
+    assert stopped_services(machine, {"running:patroni": OnChange.RESTART, **reloaded}) == set()
+    assert stopped("running:patroni", "file:/etc/patroni/identity.yml") == {"patroni"}
     for key, before in (("running:clock", "stopped"), ("power", "off")):
         down = Difference(key, "", before, "on", OnChange.RESTART)
         assert (

@@ -10,6 +10,7 @@ import fcntl
 import hashlib
 import json
 import os
+import re
 import shutil
 import sys
 import sysconfig
@@ -18,9 +19,12 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
+import psutil
+
 from pgstead.errors import PlatformError
 from pgstead.platforms.local.account import Account
 from pgstead.platforms.local.places import ROOT_OF_ROOT
+from pgstead.platforms.local.processes import Process
 from pgstead.run import run
 
 COPIES = ROOT_OF_ROOT / "python"
@@ -70,6 +74,22 @@ def provide(account: Account) -> None:
             f"in {place} failed: {error}",
             hint="install pgstead where every user can read it, e.g. below /opt",
         ) from error
+
+
+def is_outdated(process: Process, account: Account) -> bool:
+    """Whether it is a Patroni of that environment, from before it got this version of Python.
+
+    Patroni starts PostgreSQL through a new interpreter, to which it hands its own search path.
+    """
+    if process.name != "patroni":
+        return False
+    with suppress(psutil.Error, IndexError):
+        running = psutil.Process(process.pid)
+        python = re.match(r"python\d+\.\d+", Path(running.exe()).name)
+        programs = Path(running.cmdline()[0]).parent
+        if python and python[0] != _PYTHON:
+            return os.path.realpath(programs) == os.path.realpath(environment(account) / "bin")
+    return False
 
 
 def _open_to(account: Account) -> bool:

@@ -15,12 +15,14 @@ from pgstead.platforms.base import Found
 from pgstead.platforms.local import processes
 from pgstead.platforms.local.card import Card, read_card
 from pgstead.platforms.local.files import explained, read_file
+from pgstead.platforms.local.interpreter import is_outdated
 from pgstead.platforms.local.places import SERVICES, MachinePlaces, Places
 from pgstead.platforms.local.processes import Process
 from pgstead.platforms.local.resources import machine_name, place
 from pgstead.platforms.local.script import digest_of
 from pgstead.platforms.local.supervisor import UP, Program, Supervisor, program_name
 from pgstead.platforms.software import (
+    OUTDATED,
     PRESENT,
     RUNNING,
     STOPPED,
@@ -99,7 +101,7 @@ class Observation:
         program = self._programs.get(program_name(service, machine))
         main = processes.find(program.pid) if program and program.state in UP else None
         if main and not processes.is_becoming(main):
-            return RUNNING
+            return OUTDATED if is_outdated(main, self._places.account) else RUNNING
         mine = (one for one in self._processes if one.machine == machine)
         holding = [one.pid for one in processes.holders(here.lock(service), mine)]
         if holding and not (main and main.pid in holding):

@@ -41,14 +41,14 @@ from pgstead.platforms.local.card import Card, card_of_running, read_card
 from pgstead.platforms.local.faults import Cutting, LocalBreaking
 from pgstead.platforms.local.files import explained, remove_tree
 from pgstead.platforms.local.interpreter import environment as environment_of
-from pgstead.platforms.local.interpreter import interpreter
+from pgstead.platforms.local.interpreter import interpreter, is_outdated
 from pgstead.platforms.local.layout import lay_down
 from pgstead.platforms.local.observe import Observation, find_machines
 from pgstead.platforms.local.places import SERVICES, Places, stack_places
 from pgstead.platforms.local.script import REACH, environment
 from pgstead.platforms.local.service_states import service_states
 from pgstead.platforms.local.services import Services, Stagger
-from pgstead.platforms.local.supervisor import Supervisor
+from pgstead.platforms.local.supervisor import UP, Supervisor
 from pgstead.reach.local import LocalReach
 
 BOOT = "boot:stack"
@@ -319,8 +319,12 @@ class LocalPlatform:
         return power.of(oldest)
 
     def trouble(self) -> str:
-        """Whether services run whose supervisor has stopped."""
+        """Whether services run that would not come back after a crash."""
         if self.supervisor.answers():
+            up = (one.pid for one in self.supervisor.programs().values() if one.state in UP)
+            mains = filter(None, map(processes.find, up))
+            if any(is_outdated(main, self.account) for main in mains):
+                return "Patroni runs in an earlier Python, and could not start PostgreSQL again"
             return ""
         running = processes.of_stack(self._stack_id, self.places.machines, self.account.uid)
         return "its supervisor has stopped: services that die are not restarted" if running else ""

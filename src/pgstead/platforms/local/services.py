@@ -100,6 +100,13 @@ class Services:
         self.start_all([name])
         self._wait_ready(service)
 
+    def restart_alone(self, name: str) -> None:
+        """Have the supervisor restart one of the `ADOPTED` services; its children keep running."""
+        self._kill(self.main_processes(name))
+        what = f"{name} on {self.card.machine} to be restarted"
+        wait(lambda: self.main_processes(name) or None, deadline=KILL_SECONDS, what=what)
+        self.wait_ready([name])
+
     def stop_one(self, service: ServiceCard) -> None:
         """Stop a service cleanly; it stays stopped until the next start."""
         if self.supervisor.answers():

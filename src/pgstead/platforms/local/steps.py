@@ -15,7 +15,7 @@ from pgstead.platforms.local.files import explained, tail_of
 from pgstead.platforms.local.layout import SETUP, Layout, make_root, put_aside, remove_machine
 from pgstead.platforms.local.places import Places
 from pgstead.platforms.local.services import Services
-from pgstead.platforms.software import STOPPED, UNSUPERVISED, Actions, actions
+from pgstead.platforms.software import OUTDATED, STOPPED, UNSUPERVISED, Actions, actions
 
 ServicesOf = Callable[[Card], Services]
 
@@ -47,7 +47,7 @@ def update(
 ) -> Steps:
     """Push what changed, then start, reload or restart the services that read it.
 
-    `running` says for each service whether it is `running`, `stopped` or `unsupervised`.
+    `running` has each service's state: `running`, `stopped`, `unsupervised` or `outdated`.
     """
     machine = layout.machine
     stopped = frozenset(name for name, state in running.items() if state == STOPPED)
@@ -64,6 +64,8 @@ def update(
     for name in todo.restart:
         if running.get(name) == UNSUPERVISED:
             yield Step(f"take over {name}", partial(_bring_up, services, (name,)), stops=name)
+        elif running.get(name) == OUTDATED:
+            yield Step(f"restart {name} alone", partial(services.restart_alone, name), stops=name)
         else:
             yield Step(f"restart {name}", partial(services.restart, name), stops=name)
     if todo.old_programs:
