@@ -24,7 +24,7 @@ EFFECTS = {
 RUNS = {
     "stopped": "is not running: start it",
     "unsupervised": "runs without its supervisor: take it over",
-    "outdated": "runs in an earlier Python: restart it, while PostgreSQL keeps running",
+    "outdated": "runs in an earlier Python: restart it",
 }
 """What is done about a service, by its state."""
 

@@ -20,6 +20,7 @@ OWN = Path(sys.executable).resolve()
     ("python", "environment", "program", "expected"),
     [
         (SYSTEM, "own", "patroni", True),
+        (SYSTEM, "copy", "patroni", True),
         (OWN, "own", "patroni", False),
         (SYSTEM, "of-the-user", "patroni", False),
         (SYSTEM, "own", "agent", False),
@@ -40,7 +41,8 @@ def test_only_its_own_patroni_in_another_python_is_outdated(
     script = programs / program
     script.write_text(f"#!{programs}/python\nprint(flush=True)\nopen(0).read()\n")
     script.chmod(0o755)
-    monkeypatch.setattr(interpreter, "environment", lambda _: tmp_path / "own")
+    monkeypatch.setattr(interpreter, "environment", lambda _: tmp_path / "copy")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "own"))
     with subprocess.Popen([script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout
         child.stdout.readline()

@@ -77,7 +77,7 @@ def provide(account: Account) -> None:
 
 
 def is_outdated(process: Process, account: Account) -> bool:
-    """Whether it is a Patroni of that environment, from before it got this version of Python.
+    """Whether it is a Patroni of pgstead's environment, from before that got this Python.
 
     Patroni starts PostgreSQL through a new interpreter, to which it hands its own search path.
     """
@@ -88,7 +88,8 @@ def is_outdated(process: Process, account: Account) -> bool:
         python = re.match(r"python\d+\.\d+", Path(running.exe()).name)
         programs = Path(running.cmdline()[0]).parent
         if python and python[0] != _PYTHON:
-            return os.path.realpath(programs) == os.path.realpath(environment(account) / "bin")
+            own = (Path(sys.prefix), environment(account))  # only the new Python may need a copy
+            return os.path.realpath(programs) in {os.path.realpath(each / "bin") for each in own}
     return False
 
 

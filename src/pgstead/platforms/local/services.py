@@ -106,6 +106,8 @@ class Services:
         what = f"{name} on {self.card.machine} to be restarted"
         wait(lambda: self.main_processes(name) or None, deadline=KILL_SECONDS, what=what)
         self.wait_ready([name])
+        # Patroni takes a running standby's settings from a Unix socket, where keepalives are 0.
+        self.reload(name)
 
     def stop_one(self, service: ServiceCard) -> None:
         """Stop a service cleanly; it stays stopped until the next start."""

@@ -61,10 +61,13 @@ def update(
         yield Step(f"start {', '.join(todo.start)}", lambda: _bring_up(services, todo.start))
     for name in todo.reload:
         yield Step(f"reload {name}", partial(services.reload, name), reloads=name)
+    others = {key: how for key, how in changed.items() if not key.startswith("running:")}
     for name in todo.restart:
         if running.get(name) == UNSUPERVISED:
             yield Step(f"take over {name}", partial(_bring_up, services, (name,)), stops=name)
-        elif running.get(name) == OUTDATED:
+        elif (
+            running.get(name) == OUTDATED and name not in actions(machine.software, others).restart
+        ):
             yield Step(f"restart {name} alone", partial(services.restart_alone, name), stops=name)
         else:
             yield Step(f"restart {name}", partial(services.restart, name), stops=name)
