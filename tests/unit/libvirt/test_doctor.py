@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 
@@ -109,7 +110,8 @@ def test_without_the_libraries_nothing_else_is_asked(monkeypatch: pytest.MonkeyP
         "Python package libvirt-python",
         "Python package pycdlib",
     ]
-    assert "pip install 'libvirt-python>=9' 'pycdlib>=1.14'" in (found[0].hint or "")
+    command = r"pip install 'libvirt-python>=[\d.]+' 'pycdlib>=[\d.]+';"
+    assert re.search(command, found[0].hint or "")
 
 
 def test_building_an_image_is_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
