@@ -105,9 +105,18 @@ class Services:
         self._kill(self.main_processes(name))
         what = f"{name} on {self.card.machine} to be restarted"
         wait(lambda: self.main_processes(name) or None, deadline=KILL_SECONDS, what=what)
+        self._settle(name)
+
+    def take_over(self, name: str) -> None:
+        """Replace a service that runs outside the supervisor by one of the supervisor's."""
+        self.start_all([name])
+        self._settle(name)
+
+    def _settle(self, name: str) -> None:
         self.wait_ready([name])
-        # Patroni takes a running standby's settings from a Unix socket, where keepalives are 0.
-        self.reload(name)
+        if name in ADOPTED:
+            # Patroni takes a running standby's settings from a Unix socket, where keepalives are 0.
+            self.reload(name)
 
     def stop_one(self, service: ServiceCard) -> None:
         """Stop a service cleanly; it stays stopped until the next start."""

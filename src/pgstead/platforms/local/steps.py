@@ -64,7 +64,7 @@ def update(
     others = {key: how for key, how in changed.items() if not key.startswith("running:")}
     for name in todo.restart:
         if running.get(name) == UNSUPERVISED:
-            yield Step(f"take over {name}", partial(_bring_up, services, (name,)), stops=name)
+            yield Step(f"take over {name}", partial(services.take_over, name), stops=name)
         elif (
             running.get(name) == OUTDATED and name not in actions(machine.software, others).restart
         ):
