@@ -102,20 +102,27 @@ class Services:
 
     def restart_alone(self, name: str) -> None:
         """Have the supervisor restart one of the `ADOPTED` services; its children keep running."""
-        self._kill(self.main_processes(name))
-        what = f"{name} on {self.card.machine} to be restarted"
-        wait(lambda: self.main_processes(name) or None, deadline=KILL_SECONDS, what=what)
-        self._settle(name)
+        with self._replacing(name):
+            self._kill(self.main_processes(name))
+            what = f"{name} on {self.card.machine} to be restarted"
+            wait(lambda: self.main_processes(name) or None, deadline=KILL_SECONDS, what=what)
 
     def take_over(self, name: str) -> None:
         """Replace a service that runs outside the supervisor by one of the supervisor's."""
-        self.start_all([name])
-        self._settle(name)
+        with self._replacing(name):
+            self.start_all([name])
 
-    def _settle(self, name: str) -> None:
+    @contextmanager
+    def _replacing(self, name: str) -> Iterator[None]:
+        """Afterwards wait for the new process, and reload a Patroni that has adopted its server.
+
+        It takes a running standby's settings from a Unix socket, where keepalives are 0. One that
+        starts its server is not reloaded: the server could read postgresql.conf while it is empty.
+        """
+        server = [one for one in self.processes() if one.name == processes.POSTGRES]
+        yield
         self.wait_ready([name])
-        if name in ADOPTED:
-            # Patroni takes a running standby's settings from a Unix socket, where keepalives are 0.
+        if name in ADOPTED and any(map(processes.alive, server)):
             self.reload(name)
 
     def stop_one(self, service: ServiceCard) -> None:
