@@ -22,7 +22,6 @@ from pgstead.agent.backups.copies import (
     running_max_wal_size,
     throwaway_copy,
 )
-from pgstead.agent.backups.damaged_pages import printable
 from pgstead.agent.backups.disks import bytes_in, remove_path
 from pgstead.agent.backups.listing import GLANCE, list_archive, read_stanza
 from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
@@ -34,7 +33,7 @@ from pgstead.agent.backups.turns import CHECK_COPY
 from pgstead.agent.backups.watch import Watch, with_time_left
 from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.sql import quote_literal
-from pgstead.agent.common.units import counted, format_size, some
+from pgstead.agent.common.units import counted, format_size, printable, some
 from pgstead.agent.common.wal import format_lsn, segment_begin
 
 _TOO_LARGE = "there is no room to restore this database"

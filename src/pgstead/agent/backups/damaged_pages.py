@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, replace
 from pgstead.agent.backups.listing import backup_details, read_note, write_note
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.timelines import Stanza
+from pgstead.agent.common.units import printable
 
 _MOST_DAMAGED = 20
 """Files that are named. With more, the disk is the subject."""
@@ -86,8 +87,3 @@ def _with_table(server: Server, damaged: DamagedFile) -> DamagedFile:
     for row in server.rows(query, database=database, seconds=5):
         return replace(unnamed, table=printable(row["table"]), part=printable(row["part"]))
     return unnamed
-
-
-def printable(name: str) -> str:
-    """A name may hold line breaks, or bytes of another encoding."""
-    return "".join(one if one.isprintable() else "?" for one in name)

@@ -19,12 +19,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from pgstead.agent.backups.damaged_pages import printable
 from pgstead.agent.backups.recovery import HandStarted
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.backups.watch import with_time_left
 from pgstead.agent.common.pgdata import data_version
 from pgstead.agent.common.process import reason_of
+from pgstead.agent.common.units import printable
 from pgstead.agent.postgres.collations import differences_query
 
 _OPEN_DATABASES = """

@@ -30,3 +30,8 @@ def some(names: Iterable[str], most: int = 5) -> str:
     """The first names, and how many more there are."""
     names = list(names)
     return ", ".join(names[:most]) + (f" and {len(names) - most} more" if names[most:] else "")
+
+
+def printable(name: str) -> str:
+    """A name may hold line breaks, a terminal's commands, or bytes of another encoding."""
+    return "".join(letter if letter.isprintable() else "?" for letter in name)
