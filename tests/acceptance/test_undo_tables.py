@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Any
 
 import psycopg
 import pytest
 
 from pgstead.agent.backups.held_commit import HELD
 from pgstead.agent.common.sql import quote_ident
-from pgstead.clusters.imports.sides import Database
 from pgstead.clusters.undo import creation, table_rows, tables
-from pgstead.clusters.undo.old_copy import OldCopy
-from pgstead.clusters.undo.tables import TablesPlan
 from pgstead.errors import NotReady, Refused
 from support import lived_in, undo
 from support.backup_server import BackupServer
 from support.lived_in import DATABASE, ODD
+from support.undo import Sessions, schema, sessions
 
 pytestmark = pytest.mark.real
 
@@ -104,33 +99,6 @@ def server(request: pytest.FixtureRequest) -> Iterator[BackupServer]:
         yield server
 
 
-@dataclass
-class Sessions:
-    copy: OldCopy
-    old: Database
-    live: Database
-
-    def plan(self, name: str, **how: Any) -> TablesPlan:
-        table = tables.find_table(self.old, name)
-        return tables.plan_tables(self.copy, self.old, self.live, [table], **how)
-
-    def apply(self, plan: TablesPlan, **how: Any) -> TablesPlan:
-        with self.live.transaction():
-            tables.bring_back_tables(self.copy, self.old, self.live, plan, **how)
-        return plan
-
-
-@contextmanager
-def sessions(copy: OldCopy, database: str) -> Iterator[Sessions]:
-    with copy.side.database(database) as old, copy.leader.database(database) as live:
-        yield Sessions(copy, old, live)
-
-
-def schema(server: BackupServer, database: str) -> list[str]:
-    dump = server.pg("pg_dump", "-s", "-d", server.uri(database))
-    return sorted(re.sub(r"(?m)^\\(un)?restrict .*", "", dump).split("\n\n"))
-
-
 @contextmanager
 def unchanged(server: BackupServer, database: str) -> Iterator[None]:
     contents, definitions = lived_in.contents(server.uri()), schema(server, database)
@@ -140,7 +108,11 @@ def unchanged(server: BackupServer, database: str) -> Iterator[None]:
 
 
 @pytest.mark.guards_data
-def test_each_table_of_a_lived_in_database_comes_back(server: BackupServer) -> None:
+@pytest.mark.parametrize("small", [0, pytest.param(creation.SMALL, marks=pytest.mark.exhaustive)])
+def test_each_table_of_a_lived_in_database_comes_back(
+    server: BackupServer, monkeypatch: pytest.MonkeyPatch, small: int
+) -> None:
+    monkeypatch.setattr(creation, "SMALL", small)
     plans = {}
     with undo.old_copy(server, undo.position(server)) as copy:
         for database in (DATABASE, ODD):
@@ -242,14 +214,13 @@ def rows_without_a_match_change_nothing(
     with pytest.raises(Refused, match=r"sales_good_fkey .* 2 rows of public\.sales"):
         both.apply(plan)
     assert server.sql("SELECT to_regclass('shop.goods')", "shop") is None
-    monkeypatch.setattr(creation, "_LOCK_DEADLINE", 0)
+    monkeypatch.setattr(both.copy.leader.patience, "locks", 0)
     with psycopg.connect(server.uri("shop")) as writer:
         writer.execute("UPDATE sales SET id = id WHERE id = 1")
-        with pytest.raises(NotReady, match="the locks for"):
+        with pytest.raises(NotReady, match=f"a lock of process {writer.info.backend_pid}"):
             both.apply(plan)
-    both.apply(
-        plan, before_references=lambda: both.live.rows("DELETE FROM public.sales WHERE good < 0")
-    )
+    repair = tables.Repair(lambda: both.live.rows("DELETE FROM public.sales WHERE good < 0"), ())
+    both.apply(plan, repair=repair)
 
 
 def inheritance_comes_back(server: BackupServer, both: Sessions) -> None:

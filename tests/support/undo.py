@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +16,12 @@ import pytest
 
 from pgstead.agent.common.wal import format_lsn
 from pgstead.clusters.backups.catalog import archived_timelines, taken_backups
-from pgstead.clusters.imports.sides import Side
+from pgstead.clusters.imports.sides import Database, Side
+from pgstead.clusters.undo import creation, tables
 from pgstead.clusters.undo.old_copy import COPY, LEADER, UNSEEN, OldCopy, OnMachine
 from pgstead.clusters.undo.repair import TableRepair
 from pgstead.clusters.undo.reversal import Reversal, reversal
+from pgstead.clusters.undo.tables import TablesPlan
 from pgstead.operations.backups.commits import Commit, OwnArchive
 from pgstead.operations.backups.preview import opened
 from support import debian
@@ -131,3 +134,31 @@ def undo(
         done, own = found.apply(overwrite=overwrite)
     assert [replace(one, samples=()) for one in done] == [replace(p, samples=()) for p in planned]
     return {repair.table: repair for repair in done}, own
+
+
+@dataclass
+class Sessions:
+    copy: OldCopy
+    old: Database
+    live: Database
+
+    def plan(self, name: str, **how: Any) -> TablesPlan:
+        table = tables.find_table(self.old, name)
+        return tables.plan_tables(self.copy, self.old, self.live, [table], **how)
+
+    def apply(self, plan: TablesPlan, **how: Any) -> TablesPlan:
+        with self.live.transaction():
+            late = tables.bring_back_tables(self.copy, self.old, self.live, plan, **how)
+        assert creation.validate_keys(self.live, late) == []
+        return plan
+
+
+@contextmanager
+def sessions(copy: OldCopy, database: str) -> Iterator[Sessions]:
+    with copy.database(database) as old, copy.leader.database(database) as live:
+        yield Sessions(copy, old, live)
+
+
+def schema(server: BackupServer, database: str) -> list[str]:
+    dump = server.pg("pg_dump", "-s", "-d", server.uri(database))
+    return sorted(re.sub(r"(?m)^\\(un)?restrict .*", "", dump).split("\n\n"))

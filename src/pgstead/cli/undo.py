@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pgstead.agent.common.units import counted, format_size, some
+from pgstead.agent.common.units import counted, format_size, printable, some
 from pgstead.cli.arguments import Output, Server, Yes, file_and_words, moment_of, moment_or_age
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, telling, warn
 from pgstead.errors import SpecError
@@ -142,7 +142,7 @@ def _show_transactions(found: Sequence[Transaction], form: Format, *, of_table: 
         table.add_column(name, no_wrap=name != "what")
     for one in found:
         committed = one.committed.astimezone().strftime("%T" if is_today else "%F %T")
-        table.add_row(str(one.id), committed, _printable(one.database), _printable(one.what))
+        table.add_row(str(one.id), committed, printable(one.database), printable(one.what))
     out().print(table)
 
 
@@ -156,13 +156,14 @@ def asking(*, yes: bool, dry_run: bool) -> Callable[[Undone], bool]:
 
     def accept(plan: Undone) -> bool:
         for line in _plan_lines(plan):
-            err().print(_printable(line), soft_wrap=True)
+            err().print(printable(line), soft_wrap=True)
         return not dry_run and confirm("Continue?", yes=yes)
 
     return accept
 
 
 def show_undone(done: Undone, form: Format, conflicts: Path | None = None) -> None:
+    warn([printable(warning) for warning in done.warnings])
     if form is Format.JSON:
         print_json(asdict(done))
         return
@@ -179,12 +180,12 @@ def show_undone(done: Undone, form: Format, conflicts: Path | None = None) -> No
         lines += (f"{name} is back, with {counted(n, 'row')}" for name, n in done.tables.items())
         back = f" `pgstead undo {done.transaction}` takes this back." if done.transaction else ""
         lines.append(f"Done after {done.seconds:.1f} s.{back}")
-    if done.conflicts and conflicts:
+    if done.conflicts and conflicts and not done.warnings:
         lines.append(f"{conflicts} has the {counted(done.conflicts, 'conflict')}.")
-    elif done.conflicts:
+    elif done.conflicts and not conflicts:
         lines.append("To get the rows that stay, run this again with --save-conflicts FILE.")
     for line in lines:
-        out().print(_printable(line), soft_wrap=True)
+        out().print(printable(line), soft_wrap=True)
 
 
 def _plan_lines(plan: Undone) -> Iterator[str]:
@@ -253,8 +254,3 @@ def _value(value: str | None) -> str:
         return "NULL"
     shown = value if len(value) <= _VALUE_WIDTH else f"{value[:_VALUE_WIDTH]}..."
     return shown if shown.lstrip("-").replace(".", "", 1).isdigit() else repr(shown)
-
-
-def _printable(text: str) -> str:
-    """A tenant's names must not steer the terminal."""
-    return "".join(letter if letter.isprintable() else "?" for letter in text)

@@ -52,7 +52,7 @@ class ServerError(ClientError):
     @property
     def is_passing(self) -> bool:
         """Whether the cause is a lost connection, a deadlock, a lock or a shutdown."""
-        return self.code is None or self.code.startswith(("08", "40", "55", "57"))
+        return self.code is None or self.code.startswith(("08", "25P03", "40", "55", "57"))
 
 
 def literal(value: object) -> str:

@@ -74,12 +74,30 @@ class Watchdog:
             "port": info.port,
             "connect_timeout": ANSWER_SECONDS,
         }
-        own = socket.socket(fileno=os.dup(self.connection.fileno()))
-        threading.Thread(target=self._watch, args=(own,), daemon=True).start()
+        threading.Thread(target=self._watch, args=(self._socket(),), daemon=True).start()
         try:
             yield
         finally:
             self._done.set()
+
+    @contextmanager
+    def cutting_off(self) -> Iterator[None]:
+        """If an error leaves a statement running in another thread, end the session."""
+        try:
+            yield
+        except BaseException:
+            if self._is_running():
+                with suppress(OSError), self._socket() as own:
+                    own.shutdown(socket.SHUT_RDWR)
+                with self.connection.lock:  # that thread has it until it has seen the end
+                    pass
+            raise
+
+    def _socket(self) -> socket.socket:
+        return socket.socket(fileno=os.dup(self.connection.fileno()))
+
+    def _is_running(self) -> bool:
+        return self.connection.info.transaction_status == pq.TransactionStatus.ACTIVE
 
     def _watch(self, own: socket.socket) -> None:
         with own:
@@ -110,8 +128,7 @@ class Watchdog:
     def _obstacle(self, pid: int) -> tuple[Any, ...] | None:
         """What the statement waits for, and then values that change with any progress."""
         asked = self.asked
-        is_running = self.connection.info.transaction_status == pq.TransactionStatus.ACTIVE
-        if not is_running or time.monotonic() - asked < LOOK_SECONDS:
+        if not self._is_running() or time.monotonic() - asked < LOOK_SECONDS:
             return None
         if self.patience.work:
             return ANSWER, asked

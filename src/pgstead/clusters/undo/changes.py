@@ -14,7 +14,6 @@ from pgstead.agent.backups.held_commit import HELD
 from pgstead.clusters.imports import reactions
 from pgstead.clusters.imports.rows import row_text
 from pgstead.clusters.imports.sides import Database, literal
-from pgstead.clusters.undo.old_copy import roll_back_prepared
 from pgstead.clusters.undo.shapes import Shape, Unique, run_on
 
 SCRATCH = "pg_undo"
@@ -125,9 +124,8 @@ class ChangedTable:
 def held_commit(
     old: Database, xid: int, files: Sequence[int] | None, removed: Sequence[int]
 ) -> HeldCommit:
-    """Call this first. Other prepared transactions are rolled back, since they hold locks."""
+    """Call this before anything is written in the copy."""
     following = old.value("SELECT next_xid FROM pg_control_checkpoint()")
-    roll_back_prepared(old)
     return HeldCommit(xid, int(following.partition(":")[2]), files, removed)
 
 

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from pgstead.clusters.imports.sides import Database, literal
-from pgstead.clusters.undo.shapes import Unique, compare, comparison_of, run_on
+from pgstead.clusters.undo.foreign_keys import comparisons, of_each_column
+from pgstead.clusters.undo.shapes import Unique, compare, run_on
 from pgstead.clusters.undo.steps import DONE, DUE, Rules, Steps, create_view, view_of
 from pgstead.errors import Refused
 
@@ -23,23 +24,10 @@ _KEYS = "pg_temp.undo_keys"
 _LEAVES = """(SELECT coalesce(json_object_agg(oid, oid::regclass::text), '{{}}') FROM pg_class
   WHERE relkind = 'r' AND oid IN (SELECT {0} UNION SELECT relid FROM pg_partition_tree({0})))"""
 
-_PAIRS = """unnest(conkey, confkey, conffeqop, conppeqop, conpfeqop) WITH ORDINALITY
-  AS pairs (own, other, of_children, of_parents, of_both, at)
-  JOIN pg_attribute child ON (child.attrelid, child.attnum) = (conrelid, own)
-  JOIN pg_attribute parent ON (parent.attrelid, parent.attnum) = (confrelid, other)"""
-
-
-def _each(value: str) -> str:
-    return f"ARRAY(SELECT {value} FROM {_PAIRS} ORDER BY at)"
-
-
-def _comparisons(operator: str, left: str, right: str) -> str:
-    types = f"{left}.atttypid", f"{right}.atttypid"
-    return f"to_json({_each(comparison_of(operator, *types, f'{left}.attcollation'))})"
-
 
 def _end(table: str, side: str, operator: str) -> str:
-    columns, equals = _each(f"quote_ident({side}.attname)"), _comparisons(operator, side, side)
+    columns = of_each_column(f"quote_ident({side}.attname)")
+    equals = comparisons(operator, side, side)
     return f"json_build_array({_LEAVES.format(table)}, {columns}, {equals})"
 
 
@@ -47,8 +35,8 @@ _REFERENCES = f"""
 family AS (SELECT id FROM given UNION SELECT pg_partition_ancestors(id) FROM given)
 SELECT format('%I of %s', conname, conrelid::regclass),
   {_end("conrelid", "child", "of_children")}, {_end("confrelid", "parent", "of_parents")},
-  {_comparisons("of_both", "parent", "child")},
-  true = ANY ({_each("greatest(child.atttypid, parent.atttypid) >= 16384")}),
+  {comparisons("of_both", "parent", "child")},
+  true = ANY ({of_each_column("greatest(child.atttypid, parent.atttypid) >= 16384")}),
   coalesce((to_jsonb(c) -> 'conperiod')::bool, false), confmatchtype = 'f', convalidated
 FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0
   AND coalesce((to_jsonb(c) -> 'conenforced')::bool, true)

@@ -2,34 +2,43 @@
 
 PostgreSQL builds an index, refreshes a view and analyzes a table as the owner. But it computes
 other expressions of a statement as the session's user, so such a statement runs through `owners`.
+
+A foreign key and an attachment lock live tables until the commit, and read all rows meanwhile. So a
+large table is read before that instead, and its keys are validated after the commit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import replace
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, replace
 
 from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.common.units import counted, some
+from pgstead.agent.common.units import counted, format_size, some
 from pgstead.agent.postgres.role_code import CALLS
 from pgstead.clusters.imports import owners, reactions
 from pgstead.clusters.imports.sides import Database, ServerError, literal
-from pgstead.clusters.undo.definitions import Definition, ForeignKey, Phase
+from pgstead.clusters.undo import switches
+from pgstead.clusters.undo.definitions import Definition, Phase
 from pgstead.clusters.undo.dependencies import (
     OTHER_NAME,
     PG_CLASS,
     PG_NAMESPACE,
     PG_PROC,
     PG_TYPE,
+    Choice,
 )
-from pgstead.errors import Refused
-from pgstead.waiting import wait
+from pgstead.clusters.undo.foreign_keys import ForeignKey, keys_of
+from pgstead.errors import Interrupted, PgsteadError, Refused
+from pgstead.reach.work import LONGEST
+from pgstead.waiting import waiting_for
 
-_LOCK_TIMEOUT, _LOCK_DEADLINE = "1s", 120
-"""Others queue up behind a statement that waits for a lock, so it gives up and tries again."""
+SMALL = 32 << 20
+"""The bytes of a table that PostgreSQL checks in a fraction of a second."""
 
-_LOCKED, _KEY_VIOLATION = "55P03", "23503"
+_KEY_VIOLATION = "23503"
+
+_BOUND = "pgstead_bound"
 
 _OWNED = {
     *("TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "STATISTICS", "SCHEMA"),
@@ -86,11 +95,41 @@ WHERE kind IN ('index', 'statistics', 'partition') AND c.oid::regclass::text = A
   AND NOT pg_has_role(relowner, {{role}}, 'USAGE') AND NOT pg_has_role(role, {{role}}, 'USAGE')
 ORDER BY 1"""
 
-_FORCED = """
-SELECT '', format('ALTER TABLE ONLY %s NO FORCE ROW LEVEL SECURITY', oid::regclass),
-  format('ALTER TABLE ONLY %s FORCE ROW LEVEL SECURITY', oid::regclass)
-FROM pg_class WHERE oid = ANY ({tables}::regclass[]) AND relrowsecurity AND relforcerowsecurity
-  AND pg_has_role({role}, relowner, 'USAGE')"""
+_LEAVES = """
+SELECT oid::regclass::text, pg_relation_size(oid) FROM pg_class
+WHERE oid = ANY ({tables}::regclass[]) AND relkind = 'r' ORDER BY 1"""
+
+_DEFAULT_PARTITION = """
+SELECT partdefid::regclass::text FROM pg_partitioned_table
+WHERE partrelid = {parent}::regclass AND partdefid <> 0"""
+
+_ANCESTORS = """
+SELECT relid::text, relid::oid, partstrat = 'h'
+FROM pg_partition_ancestors({table}) LEFT JOIN pg_partitioned_table ON partrelid = relid"""
+
+_INDEXES = "SELECT indexrelid::regclass::text FROM pg_index WHERE indrelid = {table}::regclass"
+
+
+@dataclass(frozen=True, slots=True)
+class LateKey:
+    """A `key` that a `table` or partition gets as NOT VALID, with that `definition`."""
+
+    definition: Definition
+    key: ForeignKey
+    table: str
+
+    def __str__(self) -> str:
+        return f"foreign key {self.key.name} of {self.table}"
+
+    @property
+    def addition(self) -> str:
+        added = f"{self.key.name} {self.key.clause} NOT VALID"
+        return f"ALTER TABLE ONLY {self.table} ADD CONSTRAINT {added}"
+
+    def marking(self, *, valid: bool) -> str:
+        own = f"({literal(self.table)}::regclass, {literal(self.key.name)})"
+        chosen = f"(conrelid, quote_ident(conname)) = {own}"
+        return f"UPDATE pg_constraint SET convalidated = {valid} WHERE {chosen}"
 
 
 @contextmanager
@@ -126,11 +165,25 @@ def without_unsafe_validation(
             notes.append(
                 f"{definition.subject} comes back as NOT VALID, since validating it would run"
                 f" {some(code)} with the rights of {owner}. If you trust that code, run"
-                f" `{_validation(key)}`"
+                f" `{_validation(key, key.table)}`"
             )
             entry = replace(definition.entry, statements=_not_valid(definition))
             return replace(definition, entry=entry, key=None)
     return definition
+
+
+def with_bound(old: Database, choice: Choice, definition: Definition) -> Definition:
+    """Printing a bound computes the partition keys. That of a hash has its parent's OID."""
+    if not definition.joins_live_parent:
+        return definition
+    table = definition.table
+    above = old.rows(_ANCESTORS.format(table=literal(table)))
+    is_stale = any(hashes and (PG_CLASS, oid) not in choice.live for _, oid, hashes in above)
+    if is_stale or _foreign_code(old, [name for name, _, _ in above], definition.entry.owner):
+        return definition
+    asked = f"SELECT pg_get_partition_constraintdef({literal(table)}::regclass)"
+    with old.transaction(), reactions.unseen(old):
+        return replace(definition, bound=owners.rows(old, table, asked)[0][0])
 
 
 def _with_partitions(database: Database, tables: Collection[str]) -> list[str]:
@@ -151,8 +204,62 @@ def _not_valid(definition: Definition) -> str:
     return definition.entry.statements.rstrip(";\n") + " NOT VALID"
 
 
-def _validation(key: ForeignKey) -> str:
-    return f"ALTER TABLE {key.table} VALIDATE CONSTRAINT {key.name}"
+def _validation(key: ForeignKey, table: str) -> str:
+    return f"ALTER TABLE {table} VALIDATE CONSTRAINT {key.name}"
+
+
+def _sizes(database: Database, tables: Collection[str]) -> dict[str, int]:
+    """The bytes of each that has rows of its own."""
+    return dict(database.rows(_LEAVES.format(tables=literal(list(tables)))))
+
+
+def long_locks(
+    old: Database, live: Database, choice: Choice, definitions: Sequence[Definition]
+) -> Iterator[str]:
+    """Notes on the large tables that PostgreSQL can read only while it keeps live ones locked."""
+    graph = choice.graph
+    for one in (one for one in definitions if one.phase is Phase.ON_LIVE_TABLES):
+        readings = []
+        if one.parent:
+            if default := live.value(_DEFAULT_PARTITION.format(parent=literal(one.parent))):
+                readings.append((live, default, "checks that none of its rows belongs into it"))
+            indexes = _INDEXES.format(table=literal(one.parent))
+            if new := sorted(set(live.column(indexes)) - set(old.column(indexes))):
+                readings.append((old, one.table, f"builds its part of {some(new)}"))
+        elif one.entry.kind in _WITH_INDEX:
+            holders = filter(graph.is_table, graph.holders[graph.whole(one.entry.address)])
+            readings += ((live, graph.objects[table].name, "builds it") for table in holders)
+        for database, table, work in readings:
+            size = sum(_sizes(database, _with_partitions(database, [table])).values())
+            if size > SMALL:
+                yield (
+                    f"for {one.subject}, applications must wait for {one.parent or table} while"
+                    f" PostgreSQL reads {table} ({format_size(size)}) and {work}"
+                )
+
+
+def validate_keys(live: Database, keys: Sequence[LateKey]) -> list[str]:
+    """Call this after the commit; it holds up no writer. Gives a warning for each that fails."""
+    warnings = []
+    for at, late in enumerate(keys):
+        try:
+            with (
+                waiting_for(f"{late} to be validated", LONGEST),
+                live.transaction(),
+                reactions.unseen(live),
+            ):
+                Creator(live).validate(late.definition, late.key, late.table)
+        except PgsteadError as error:
+            warnings.append(
+                f"{late} holds for new rows, but is NOT VALID ({error.message}); correct that, and"
+                f" run `{_validation(late.key, late.table)}`"
+            )
+        except KeyboardInterrupt:
+            left = "; ".join(_validation(one.key, one.table) for one in keys[at:])
+            raise Interrupted(
+                "everything is back, but not all foreign keys were validated", hint=f"run `{left}`"
+            ) from None
+    return warnings
 
 
 class Creator:
@@ -163,20 +270,48 @@ class Creator:
         self.tablespaces = live.column("SELECT spcname::text FROM pg_tablespace")
         self.has_default_privileges = live.value("SELECT EXISTS (SELECT FROM pg_default_acl)")
         self.paths: dict[str, str] = {}
+        self.attachments: list[Definition] = []
+        self.late: dict[int, list[LateKey]] = {}
+        """By the number of each entry whose rows were read ahead."""
+
+    def read_ahead(self, definitions: Sequence[Definition]) -> None:
+        """Check the rows of large tables, before any live one is locked. Raises `Refused`."""
+        live = self.live
+        self.attachments = [one for one in definitions if one.joins_live_parent]
+        self.late = {}
+        for definition in (*self.attachments, *(one for one in definitions if one.key)):
+            key = definition.key
+            table = key.table if key else definition.table
+            leaves = _sizes(live, self._family(table))
+            if sum(leaves.values()) <= SMALL:
+                continue
+            keys = [key] if key else keys_of(live, definition.parent)
+            with refusing(definition.subject), waiting_for(f"{table} to be checked", LONGEST):
+                for one in keys:
+                    self._refuse_violations(definition, one, table)
+                if definition.bound:  # it then spares PostgreSQL its own look at the rows
+                    check = f"ADD CONSTRAINT {_BOUND} CHECK ({definition.bound})"
+                    self._read_as_owner(
+                        definition, self._around(definition), f"ALTER TABLE {table} {check}"
+                    )
+            late = [LateKey(definition, one, leaf) for one in keys for leaf in leaves]
+            self.late[definition.entry.number] = late
 
     def create(self, definition: Definition) -> None:
         """Raises `Refused` if the live database does not take it."""
+        key = definition.key
         with refusing(definition.subject):
-            if definition.phase not in (Phase.ON_LIVE_TABLES, Phase.FOREIGN_KEYS):
-                self._create(definition)
-                return
-            wait(
-                lambda: self._create_unless_locked(definition),
-                deadline=_LOCK_DEADLINE,
-                what=f"the locks for {definition.subject}",
-                interval=(0.5, 3),
-                hint="nothing was changed; end the transactions that use its tables, and try again",
-            )
+            try:
+                with self.live.transaction() if key else nullcontext():
+                    self._create(definition)
+            except ServerError as error:
+                if key and error.code == _KEY_VIOLATION:
+                    self._refuse_violations(definition, key, key.table)
+                raise
+
+    def validate(self, definition: Definition, key: ForeignKey, table: str) -> None:
+        tables = _with_partitions(self.live, [table, key.referenced])
+        self._read_as_owner(definition, tables, _validation(key, table))
 
     def run_with_path(self, role: str, statement: str) -> None:
         """For a statement that becomes that role by itself: its functions find what they call."""
@@ -186,23 +321,22 @@ class Creator:
         path = "SET LOCAL search_path ="
         self.live.rows(f"{path} {self.paths[role]}; {statement}; {path} {own}")
 
-    def _create_unless_locked(self, definition: Definition) -> bool:
-        live, key = self.live, definition.key
-        try:
-            with live.transaction(), settings(live, {"lock_timeout": _LOCK_TIMEOUT}):
-                self._create(definition)
-        except ServerError as error:
-            if error.code == _KEY_VIOLATION and key:
-                ((rows,),) = owners.rows(live, key.table, key.violations)
-                raise Refused(
-                    f"{definition.subject} cannot be brought back: {counted(rows, 'row')} of"
-                    f" {key.table} would have no match in {key.referenced}",
-                    hint=f"nothing was changed; repair those rows, or else: {OTHER_NAME}",
-                ) from None
-            if error.code != _LOCKED:
-                raise
-            return False
-        return True
+    def _family(self, table: str) -> list[str]:
+        """With its partitions, also those that are yet to be attached."""
+        tables = _with_partitions(self.live, [table])
+        coming = [one.table for one in self.attachments if one.parent in tables]
+        return sorted({*tables, *_with_partitions(self.live, coming)})
+
+    def _refuse_violations(self, definition: Definition, key: ForeignKey, table: str) -> None:
+        live, tables, referenced = self.live, self._family(table), self._family(key.referenced)
+        self._refuse_foreign_code(definition, [*tables, *referenced])
+        ((rows,),) = owners.rows(live, table, key.violations(tables, referenced))
+        if rows:
+            raise Refused(
+                f"{definition.subject} cannot be brought back: {counted(rows, 'row')} of"
+                f" {table} would have no match in {key.referenced}",
+                hint=f"nothing was changed; repair those rows, or else: {OTHER_NAME}",
+            ) from None
 
     def _create(self, definition: Definition) -> None:
         live, entry = self.live, definition.entry
@@ -237,20 +371,45 @@ class Creator:
         live.rows(f"ALTER {entry.kind} {definition.subject.name} OWNER TO {role}")
 
     def _add_key(self, definition: Definition, key: ForeignKey) -> None:
-        tables = _with_partitions(self.live, [key.table, key.referenced])
         if key.is_partitioned:  # before PostgreSQL 18, it cannot be NOT VALID
-            self._read_as_owner(definition, tables, definition.entry.statements)
-        else:
-            self.live.rows(_not_valid(definition))
-            self._read_as_owner(definition, tables, _validation(key))
+            self._adopt_keys(definition, _with_partitions(self.live, [key.table, key.referenced]))
+            return
+        self.live.rows(_not_valid(definition))
+        if definition.entry.number not in self.late:
+            self.validate(definition, key, key.table)
 
     def _attach(self, definition: Definition) -> None:
+        self._adopt_keys(definition, self._around(definition))
+        if definition.bound and definition.entry.number in self.late:
+            dropping = f"ALTER TABLE {definition.table} DROP CONSTRAINT {_BOUND}"
+            self._read_as_owner(definition, self._around(definition), dropping)
+
+    def _around(self, definition: Definition) -> list[str]:
+        """The tables that an attachment looks at."""
         tables = _with_partitions(self.live, [definition.table])
         if definition.parent:
             around = self.live.rows(_AROUND_PARTITION.format(parent=literal(definition.parent)))
             tables += [name for name, is_read in around if not is_read]
             tables += _with_partitions(self.live, [name for name, is_read in around if is_read])
-        self._read_as_owner(definition, tables, definition.entry.statements)
+        return tables
+
+    def _adopt_keys(self, definition: Definition, tables: list[str]) -> None:
+        """PostgreSQL does not read a partition that has its parent's key already, and as valid."""
+        late = self.late.get(definition.entry.number, [])
+        if late:
+            self._read_as_owner(definition, tables, ";".join(one.addition for one in late))
+        marks = [reactions.Switch("", k.marking(valid=True), k.marking(valid=False)) for k in late]
+        with reactions.switched_off(self.live, marks):
+            self._read_as_owner(definition, tables, definition.entry.statements)
+
+    def _refuse_foreign_code(self, definition: Definition, tables: list[str]) -> None:
+        owner = definition.entry.owner
+        if code := _foreign_code(self.live, tables, owner):
+            raise Refused(
+                f"{definition.subject} cannot be brought back: that would run {some(code)} with"
+                f" the rights of {owner}",
+                hint=OTHER_NAME,
+            )
 
     def _read_as_owner(self, definition: Definition, tables: list[str], statement: str) -> None:
         """Run a statement that looks at these tables' expressions, or checks their rows."""
@@ -258,15 +417,9 @@ class Creator:
         if not any(owners.has_code(live, table) for table in tables):
             live.rows(statement)
             return
-        if code := _foreign_code(live, tables, entry.owner):
-            raise Refused(
-                f"{definition.subject} cannot be brought back: that would run {some(code)} with"
-                f" the rights of {entry.owner}",
-                hint=OTHER_NAME,
-            )
-        forced = live.rows(_FORCED.format(tables=literal(tables), role=literal(entry.owner)))
+        self._refuse_foreign_code(definition, tables)
         with (
-            reactions.switched_off(live, [reactions.Switch(*row) for row in forced]),
+            reactions.switched_off(live, switches.forced_row_security(live, tables, entry.owner)),
             self._admitted(definition),
         ):
             owners.run_as(live, quote_ident(entry.owner), [statement])

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from pgstead import agent
+from pgstead.agent.common.progress import Amount
 from pgstead.agent.common.sql import conninfo, quote_ident
 from pgstead.agent.common.units import counted, some
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
@@ -33,16 +34,19 @@ from pgstead.clusters.imports import (
 from pgstead.clusters.imports.sides import NAME, READING, Database, ServerError, literal
 from pgstead.clusters.undo import role_functions
 from pgstead.clusters.undo.disks import check_room
-from pgstead.clusters.undo.old_copy import UNSEEN, OldCopy, roll_back_prepared
-from pgstead.errors import CommandFailed, PgsteadError, Refused
+from pgstead.clusters.undo.old_copy import UNSEEN, OldCopy
+from pgstead.errors import CommandFailed, NotReady, PgsteadError, Refused
 from pgstead.modules.base import Facts
 from pgstead.modules.parts.scripts import python
+from pgstead.reach.base import Finished
 from pgstead.waiting import interruption, waiting_for
 
 HIDDEN = "pgstead_restoring_"
 """Begins the name of a database while it is filled. Its command holds a lock of that name."""
 
 _LONGEST_NAME = 63
+
+_CLEAN_SECONDS = 45
 
 _LEFTOVERS = f"SELECT datname::text FROM pg_database WHERE datname ~ '^{HIDDEN}[0-9a-f]{{16}}$'"
 
@@ -138,7 +142,7 @@ def bring_back_database(copy: OldCopy, plan: DatabasePlan) -> None:
             _create(server, old, hidden, keeps_tablespaces=keeps_tablespaces)
             with copy.leader.database(hidden) as new:
                 new.rows("SET session_replication_role = replica")
-                _Restore(copy, old, new, keeps_tablespaces).run(like.owner)
+                _Restore(copy, old, new, plan.size, keeps_tablespaces).run(like.owner)
             _check_name(server, plan.new_name)
             _publish(server, old, hidden, plan.new_name, like, is_open=is_open)
         except BaseException:
@@ -162,7 +166,7 @@ def _opened(copy: OldCopy, name: str) -> Iterator[tuple[Database, bool]]:
             )
         with (
             _changed(server, "pg_database", "datallowconn", "true", f"{own} AND NOT datallowconn"),
-            copy.side.database(name) as old,
+            copy.database(name) as old,
         ):
             yield old, is_open
 
@@ -283,38 +287,35 @@ def _create(server: Database, old: Database, hidden: str, *, keeps_tablespaces: 
 
 @dataclass(frozen=True, slots=True)
 class _Restore:
-    """Fills the empty database of the session `new` from that of `old`."""
+    """Fills the empty database of the session `new` from that of `old`, which has that `size`."""
 
     copy: OldCopy
     old: Database
     new: Database
+    size: int
     keeps_tablespaces: bool
 
     def run(self, owner: str) -> None:
-        old, new, name = self.old, self.new, self.old.connection.info.dbname
+        old, new = self.old, self.new
         self._prepare()
-        with waiting_for(f"the tables of {name}", LONGEST):
-            self._call("define", schemas=",".join(extensions.operator_schemas(old)))
+        self._call("tables", "define", schemas=",".join(extensions.operator_schemas(old)))
         new.rows(_LEND_SCHEMAS.format(owner=literal(quote_ident(owner))))
-        with waiting_for(f"the rows of {name}", LONGEST):
-            self._load("pg_attribute", "attgenerated", "", "attgenerated = 's'")
-        with waiting_for(f"the indexes of {name}", LONGEST):
-            with role_functions.as_their_owners(new):
-                self._call("complete", part="keys")
-            self._call("complete", part="views")
-            if views := old.column(_FILLED_VIEWS):
-                filled = f"oid = ANY ({literal(views)}::regclass[])"
-                new.rows(f"UPDATE pg_class SET relispopulated = true WHERE {filled}")
-                self._load("pg_class", "relkind", "r", filled, tables=views)
-            with role_functions.as_their_owners(new):
-                self._call("complete", part="indexes")
-        with waiting_for(f"the constraints and statistics of {name}", LONGEST):
-            self._call("complete", part="rest")
+        self._load("pg_attribute", "attgenerated", "", "attgenerated = 's'")
+        with role_functions.as_their_owners(new):
+            self._call("keys", "complete", part="keys")
+        self._call("views", "complete", part="views")
+        if views := old.column(_FILLED_VIEWS):
+            filled = f"oid = ANY ({literal(views)}::regclass[])"
+            new.rows(f"UPDATE pg_class SET relispopulated = true WHERE {filled}")
+            self._load("pg_class", "relkind", "r", filled, tables=views)
+        with role_functions.as_their_owners(new):
+            self._call("indexes", "complete", part="indexes")
+        self._call("constraints", "complete", part="rest")
+        with waiting_for(f"the statistics of {old.connection.info.dbname}", LONGEST):
             self._finish()
 
     def _prepare(self) -> None:
         old, new = self.old, self.new
-        roll_back_prepared(old)
         if old.value(f"SELECT {fallback.HAS_OWN_SCHEMA}"):
             with old.transaction(), reactions.unseen(old):
                 own = fallback.NAME
@@ -334,7 +335,7 @@ class _Restore:
             _changed(self.new, table, column, value, where),
             role_functions.unchecked(self.new),
         ):
-            self._call("load", skipped=" ".join(cron.HISTORY), **more)
+            self._call("rows", "load", skipped=" ".join(cron.HISTORY), **more)
 
     def _finish(self) -> None:
         new = self.new
@@ -351,8 +352,33 @@ class _Restore:
             new.rows(_TAKE_SCHEMAS)
             role_functions.put_back(new)
 
-    def _call(self, verb: str, **more: object) -> None:
+    def _call(self, what: str, verb: str, **more: object) -> None:
         """Run `agent/imports/dump.py` on the copy's machine. Raises `CommandFailed`."""
+
+        def size() -> Iterator[Amount]:
+            """In a session of its own, since that of `new` would seem to work."""
+            with self.copy.leader.database("postgres") as server:
+                hidden = literal(self.new.connection.info.dbname)
+                done = server.value(f"SELECT pg_database_size({hidden})")
+            yield Amount("restored", done, self.size)
+
+        try:
+            done = self.copy.patiently(
+                f"the {what} of {self.old.connection.info.dbname}",
+                lambda: self._run(verb, more, LONGEST),
+                size,
+            )
+        except NotReady, KeyboardInterrupt:
+            with suppress(PgsteadError):
+                self._run("clean", {}, _CLEAN_SECONDS)  # this ends the program
+            raise
+        done.check(
+            self.copy.machine,
+            hint="nothing was changed; correct that, and run the same command again",
+            error=CommandFailed,
+        )
+
+    def _run(self, verb: str, more: Mapping[str, object], timeout: float) -> Finished:
         copy, here = self.copy, self.copy.on_machine
         source = conninfo(
             host="/proc/self/cwd",
@@ -372,13 +398,9 @@ class _Restore:
             "encoding": self.old.encoding,
             "tablespaces": self.keeps_tablespaces,
         }
-        program = agent.command("imports/dump.py", verb, json.dumps(options | more))[1:]
+        program = agent.command("imports/dump.py", verb, json.dumps({**options, **more}))[1:]
         words = [python(Facts(copy.platform.kind, {})), *program]
-        copy.platform.reach(copy.machine).run(words, timeout=LONGEST).check(
-            copy.machine,
-            hint="nothing was changed; correct that, and run the same command again",
-            error=CommandFailed,
-        )
+        return copy.platform.reach(copy.machine).run(words, timeout=timeout)
 
 
 def _of_all_roles(defaults: settings.Defaults) -> dict[str, str]:

@@ -18,6 +18,7 @@ from pgstead.clusters.undo.dependencies import (
     Object,
 )
 from pgstead.clusters.undo.dumps import Entry
+from pgstead.clusters.undo.foreign_keys import ForeignKey, key_with_oid
 from pgstead.clusters.undo.old_copy import OldCopy
 
 _WITH_EXPRESSIONS = {
@@ -62,22 +63,6 @@ SELECT format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT %s', adrelid::regclass, 
 FROM pg_attrdef d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
 JOIN pg_class c ON c.oid = adrelid WHERE d.oid = {oid}"""
 
-_KEY = """
-SELECT quote_ident(conname), conrelid::regclass::text, confrelid::regclass::text,
-  conrelid IN (SELECT partrelid FROM pg_partitioned_table),
-  format('SELECT count(*) FROM %s AS f WHERE %s AND NOT EXISTS (SELECT FROM %s AS p WHERE %s)',
-    max(CASE WHEN own.relkind = 'p' THEN '' ELSE 'ONLY ' END || conrelid::regclass),
-    string_agg(format('num_nulls(f.%I) = 0', f.attname), ' AND '),
-    max(CASE WHEN other.relkind = 'p' THEN '' ELSE 'ONLY ' END || confrelid::regclass),
-    string_agg(format('p.%I OPERATOR(%s.%s) f.%I', p.attname, oprnamespace::regnamespace, oprname,
-      f.attname), ' AND '))
-FROM pg_constraint c CROSS JOIN unnest(conkey, confkey, conpfeqop) AS pairs (here, there, equals)
-JOIN pg_class own ON own.oid = conrelid JOIN pg_class other ON other.oid = confrelid
-JOIN pg_attribute f ON (f.attrelid, f.attnum) = (conrelid, here)
-JOIN pg_attribute p ON (p.attrelid, p.attnum) = (confrelid, there)
-JOIN pg_operator o ON o.oid = equals
-WHERE c.oid = {oid} AND convalidated GROUP BY conname, conrelid, confrelid"""
-
 
 class Phase(Enum):
     """What locks a table that others use comes late."""
@@ -90,23 +75,12 @@ class Phase(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class ForeignKey:
-    """A valid one. `violations` is a query for the number of rows that break it."""
-
-    name: str
-    table: str
-    referenced: str
-    is_partitioned: bool
-    violations: str
-
-
-@dataclass(frozen=True, slots=True)
 class Definition:
     """An entry, which creates the `subject` or adds to it.
 
     One that `evaluates` may run a role's code as the session's user. Building one that
     `calls_functions` runs them as its owner. An attachment joins a `table` to its `parent`, or
-    only one of its indexes.
+    only one of its indexes. `bound` is the condition that all rows of that table meet.
     """
 
     entry: Entry
@@ -117,6 +91,11 @@ class Definition:
     table: str = ""
     parent: str = ""
     key: ForeignKey | None = None
+    bound: str | None = None
+
+    @property
+    def joins_live_parent(self) -> bool:
+        return bool(self.parent) and self.phase is Phase.ON_LIVE_TABLES
 
 
 def of_choice(
@@ -171,11 +150,7 @@ class _Sorter:
         evaluates = entry.kind == "CHECK CONSTRAINT" or (
             entry.kind in _WITH_EXPRESSIONS and bool({address, *inline} & self.evaluated)
         )
-        key = None
-        if entry.kind == "FK CONSTRAINT":
-            key = next(
-                (ForeignKey(*row) for row in self.old.rows(_KEY.format(oid=address[1]))), None
-            )
+        key = key_with_oid(self.old, address[1]) if entry.kind == "FK CONSTRAINT" else None
         calls = entry.kind in ("INDEX", "CONSTRAINT") and any(
             need[0] == PG_PROC for need in graph.needs[address]
         )
@@ -198,12 +173,20 @@ class _Sorter:
     def _has_live_holder(self, address: Address) -> bool:
         return any(one[0] == PG_CLASS for one in self.graph.holders[address] - self.chosen)
 
+    def _joined(self, attachment: Entry) -> list[int]:
+        """The index of a partition, and its parent's. pg_dump also lists those further up."""
+        holders, indexes = self.graph.holders, [self.entries.get(n) for n in attachment.follows]
+        by_table = {
+            table: index.number
+            for index in indexes
+            if index and index.kind in ("INDEX", "CONSTRAINT")
+            for table in holders[self.graph.whole(index.address)]
+        }
+        lowest = set(by_table).difference(*(holders[table] for table in by_table))
+        return [by_table[one] for own in lowest for one in (own, *holders[own]) if one in by_table]
+
     def _addition(self, entry: Entry) -> Definition | None:
-        follows = [number for number in entry.follows if number in self.entries]
-        if entry.kind == "INDEX ATTACH":
-            follows = [n for n in follows if self.entries[n].kind in ("INDEX", "CONSTRAINT")]
-        else:
-            follows = list(entry.follows[:1])
+        follows = self._joined(entry) if entry.kind == "INDEX ATTACH" else entry.follows[:1]
         if not follows or not all(number in self.found for number in follows):
             return None
         first = self.found[follows[0]]

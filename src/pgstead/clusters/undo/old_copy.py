@@ -7,14 +7,18 @@ can always reach, and never through this computer.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from pgstead.agent.backups.held_commit import HELD
+from pgstead.agent.common.progress import Amount
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, Side, literal
+from pgstead.errors import NotReady
 from pgstead.platforms.base import Platform
+from pgstead.reach import work
 
 COPY, LEADER = "the copy", "the leader"
 
@@ -31,12 +35,15 @@ _PREFIX = "pgsql_tmp.undo."
 _RECEIVE = f"""mkdir -p {_FOLDER} && find {_FOLDER} -name '{_PREFIX}*' -mmin +60 -delete &&
 cat > {{file}} || {{{{ rm -f {{file}}; exit 1; }}}}"""
 
+_PREPARED = f"""
+SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND gid <> '{HELD}'"""
 
-def roll_back_prepared(old: Database) -> None:
-    """End the prepared transactions of a database in the copy, whose locks nobody else frees."""
-    others = f"database = current_database() AND gid <> '{HELD}'"
-    for name in old.column(f"SELECT gid FROM pg_prepared_xacts WHERE {others}"):
-        old.rows(f"ROLLBACK PREPARED {literal(name)}")
+# A program works only if a session that serves it does. The processor time is in proc(5); only
+# whole seconds count, which is more than a session needs that just looks.
+_WORK = r"""
+SELECT pid, (ticks[1]::int8 + ticks[2]::int8) / 100 FROM pg_stat_activity,
+  regexp_match(pg_read_file('/proc/' || pid || '/stat', true), '\)(?: \S+){11} (\d+) (\d+)') ticks
+WHERE backend_type IN ('client backend', 'parallel worker') AND ticks IS NOT NULL"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +71,34 @@ class OldCopy:
     platform: Platform
     machine: str
 
+    @contextmanager
+    def database(self, name: str) -> Iterator[Database]:
+        """A session in the copy, where nobody else would free prepared transactions' locks."""
+        with self.side.database(name) as old:
+            for prepared in old.column(_PREPARED):
+                old.rows(f"ROLLBACK PREPARED {literal(prepared)}")
+            yield old
+
+    def patiently[T](
+        self, what: str, call: Callable[[], T], shown: Callable[[], Iterable[Amount]] = tuple
+    ) -> T:
+        """Wait for a program on the copy's machine. Raises `NotReady` once neither side works."""
+        seconds: dict[tuple[str, int], int] = {}
+
+        def progress() -> Iterator[Amount]:
+            yield from shown()
+            own = f" AND application_name = '{NAME}'"
+            for side, asked in ((self.side, _WORK), (self.leader, _WORK + own)):
+                with side.database("postgres") as server:
+                    seconds.update(((side.title, pid), used) for pid, used in server.rows(asked))
+            yield Amount("processor", sum(seconds.values()), is_shown=False)
+
+        try:
+            return work.call_patiently(call, progress, what=what, patience=work.PATIENCE)
+        except NotReady as error:
+            hint = f"nothing was changed; look for a program or a disk that hangs on {self.machine}"
+            raise NotReady(error.message, hint=f"{hint} or the leader, and run it again") from None
+
     def send(self, old: Database, query: str, live: Database, into: str) -> None:
         """Add the rows of a query in the copy to a table of a session in the leader.
 
@@ -85,7 +120,13 @@ class OldCopy:
             options=f"{pgoptions(live.major, synchronous_commit='local')} {UNSEEN}",
         )
         words = ["-Xqw", "-vON_ERROR_STOP=1", f"-d{login}", *(f"-c{one}" for one in statements)]
-        self._pipe(old, query, self._command("psql", *words))
+
+        def keep_alive() -> Iterable[Amount]:
+            """The leader ends a transaction that is idle for long."""
+            live.rows("SELECT")
+            return ()
+
+        self._pipe(old, query, self._command("psql", *words), "the rows to be sent", keep_alive)
         live.rows(f"COPY {into} FROM PROGRAM 'exec < {file} && rm {file} && cat' (FORMAT binary)")
 
     def output(self, old: Database, program: str, *words: str) -> bytes:
@@ -101,23 +142,31 @@ class OldCopy:
             "PGOPTIONS": f"{pgoptions(old.major)} {UNSEEN}",
         }
         settings = " ".join(f"{name}={shlex.quote(value)}" for name, value in own.items())
-        self._pipe(
-            old, "SELECT WHERE false", f"{settings} {self._command(program, *words)}", "text"
-        )
+        command = f"{settings} {self._command(program, *words)}"
+        self._pipe(old, "", command, f"{program} on {self.machine}")
         return self._read(old, "output")
 
     def _command(self, program: str, *words: str) -> str:
         return shlex.join([f"{self.on_machine.programs}/{program}", *words])
 
-    def _pipe(self, old: Database, query: str, command: str, form: str = "binary") -> None:
+    def _pipe(
+        self,
+        old: Database,
+        query: str,
+        command: str,
+        what: str,
+        shown: Callable[[], Iterable[Amount]] = tuple,
+    ) -> None:
         """A failed program's input is read to its end, so that the error is the program's own."""
         script = (
             f"cd {shlex.quote(self.on_machine.folder)} && LC_ALL=C {command} > output 2> errors"
             " || { cat > /dev/null; exit 1; }"
         )
+        rows, form = (query, "binary") if query else ("SELECT WHERE false", "text")
+        statement = f"COPY ({rows}) TO PROGRAM {literal(script)} (FORMAT {form})"
         try:
-            with old.transaction():
-                old.rows(f"COPY ({query}) TO PROGRAM {literal(script)} (FORMAT {form})")
+            with old.transaction(), old.watchdog.cutting_off():
+                self.patiently(what, lambda: old.rows(statement), shown)
         except ServerError as error:
             if error.code != _PROGRAM_FAILED:
                 raise

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 from pgstead.clusters.imports import owners, reactions, rows
 from pgstead.clusters.imports.sides import Database, ServerError, literal
+from pgstead.clusters.undo import switches
 from pgstead.clusters.undo.shapes import run_on
 from pgstead.clusters.undo.steps import DONE, DUE, Steps
 
@@ -27,12 +28,10 @@ _TRIGGERS = """
 SELECT DISTINCT quote_ident(tgname) FROM pg_trigger WHERE NOT tgisinternal AND tgenabled <> 'D'
   AND tgrelid IN ({table}, {root}::regclass) ORDER BY 1"""
 
-# A deferrable constraint is checked by a trigger, which would not fire for a replica.
-_RECHECKS = """
-SELECT format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', tgrelid::regclass, tgname),
-  format('ALTER TABLE ONLY %s ENABLE TRIGGER %I', tgrelid::regclass, tgname)
-FROM pg_trigger WHERE tgfoid = 'unique_key_recheck'::regproc AND tgenabled = 'O'
-  AND tgrelid = ANY ({tables}::regclass[])"""
+_CONFLICTS = "pg_temp.conflicts"
+"""Has only text, so that it depends on none of the database's tables."""
+
+_IS_CONFLICT = f"state NOT IN ('{DUE}', '{DONE}')"
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +91,8 @@ def _summary(live: Database, family: Sequence[Steps]) -> TableRepair:
             (due if state == DUE else others)[verb if state == DUE else state] += count
         columns += _updated_columns(live, steps)
         triggers += live.column(_TRIGGERS.format(table=shape.oid, root=literal(shape.root)))
-        for condition in (f"state = '{DUE}'", f"state NOT IN ('{DUE}', '{DONE}')"):
-            samples += _rows(live, steps, f"{condition} LIMIT {SAMPLES}")
+        for condition in (f"state = '{DUE}'", _IS_CONFLICT):
+            samples += _rows(live, [steps], _texts(live, steps, f"{condition} LIMIT {SAMPLES}"))
     written = [sample for sample in samples if not sample.conflict][:SAMPLES]
     staying = [sample for sample in samples if sample.conflict][:SAMPLES]
     return TableRepair(
@@ -115,26 +114,36 @@ def _updated_columns(live: Database, steps: Steps) -> list[str]:
     return [one.name for one in steps.shape.columns if one.number in numbers and not one.generated]
 
 
-def conflicts(live: Database, tables: Sequence[Steps]) -> Iterator[RowChange]:
-    """All rows that stay as they are."""
+def save_conflicts(live: Database, tables: Sequence[Steps]) -> None:
+    """Keep all rows that stay as they are in the session, for `saved_conflicts`."""
+    live.rows(f"CREATE TABLE {_CONFLICTS} (at int8, state text, old bytea, new bytea, now bytea)")
     for steps in tables:
-        yield from _rows(live, steps, f"state NOT IN ('{DUE}', '{DONE}')")
+        live.rows(f"INSERT INTO {_CONFLICTS} {_texts(live, steps, _IS_CONFLICT)}")
 
 
-def _rows(live: Database, steps: Steps, condition: str) -> Iterator[RowChange]:
+def saved_conflicts(live: Database, tables: Sequence[Steps]) -> Generator[RowChange]:
+    return _rows(live, tables, f"TABLE {_CONFLICTS}")
+
+
+def _texts(live: Database, steps: Steps, condition: str) -> str:
     encoding = literal("SQL_ASCII" if live.encoding == "SQL_ASCII" else "UTF8")
     texts = ", ".join(f"convert_to({row}::text, {encoding})" for row in ("old", "new", "present"))
-    asked = f"SELECT nullif(state, '{DUE}'), {texts} FROM {steps.table} WHERE {condition}"
-    names = [_unquoted(name) for name in steps.shape.names]
+    fields = f"{steps.shape.oid}::int8, nullif(state, '{DUE}'), {texts}"
+    return f"SELECT {fields} FROM {steps.table} WHERE {condition}"
+
+
+def _rows(live: Database, tables: Sequence[Steps], texts: str) -> Generator[RowChange]:
+    shapes = {steps.shape.oid: steps.shape for steps in tables}
+    names = {oid: [_unquoted(name) for name in shape.names] for oid, shape in shapes.items()}
     with (
         live.errors(),
         live.connection.cursor() as cursor,
-        cursor.copy(f"COPY ({asked}) TO STDOUT (FORMAT binary)".encode()) as out,
+        cursor.copy(f"COPY ({texts}) TO STDOUT (FORMAT binary)".encode()) as out,
     ):
-        out.set_types(["text", "bytea", "bytea", "bytea"])
-        for state, *lines in out.rows():
-            before, after, now = (None if one is None else _values(names, one) for one in lines)
-            yield RowChange(steps.shape.root, before, after, now, state)
+        out.set_types(["int8", "text", "bytea", "bytea", "bytea"])
+        for oid, state, *lines in out.rows():
+            before, after, now = (line and _values(names[oid], line) for line in lines)
+            yield RowChange(shapes[oid].root, before, after, now, state)
 
 
 def _unquoted(name: str) -> str:
@@ -155,11 +164,8 @@ def write(live: Database, tables: Sequence[Steps]) -> None:
     due = f"SELECT EXISTS (SELECT FROM {{}} WHERE state = '{DUE}')"
     tables = [steps for steps in tables if live.value(due.format(steps.table))]
     names = [steps.shape.name for steps in tables]
-    rechecks = live.rows(_RECHECKS.format(tables=literal(names)))
-    switches = reactions.of_tables(live, names, detaching=False)
-    switches += (reactions.Switch("recheck", *statements) for statements in rechecks)
     live.rows("SET CONSTRAINTS ALL IMMEDIATE")
-    with reactions.switched_off(live, switches):
+    with reactions.switched_off(live, switches.triggers_and_rules(live, names)):
         for steps in tables:
             _write_table(live, steps)
 
@@ -179,9 +185,9 @@ def _write_table(live: Database, steps: Steps) -> None:
                 if error.code in _COLLISIONS and untried[1:]:
                     del untried[0]
                 elif error.code == _NO_IDENTITY and (
-                    switches := reactions.behind(live, steps.shape.name, error)
+                    identity := switches.lacking_identity(live, steps.shape.name)
                 ):
-                    aside.enter_context(reactions.switched_off(live, switches))
+                    aside.enter_context(reactions.switched_off(live, identity))
                 else:
                     raise
             else:

@@ -3,34 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from pgstead.agent.common.units import some
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, lock_shortage
 from pgstead.clusters.imports import catalog, owners, reactions, settings
 from pgstead.clusters.imports.sides import Database, ServerError, literal
-from pgstead.clusters.undo import changes, marks, repair, tables
+from pgstead.clusters.undo import changes, creation, marks, repair, tables
 from pgstead.clusters.undo.changes import CHANGE, ChangedTable, HeldCommit
 from pgstead.clusters.undo.constraints import Constraints
 from pgstead.clusters.undo.dependencies import OTHER_NAME
 from pgstead.clusters.undo.disks import check_room, folder_of
+from pgstead.clusters.undo.locks import giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange, TableRepair
 from pgstead.clusters.undo.shapes import Shape, shape_of
 from pgstead.clusters.undo.steps import Rules, Steps, find_steps, leave_due_steps
 from pgstead.clusters.undo.tables import TablesPlan
-from pgstead.errors import Refused
-from pgstead.reach.work import LONGEST
+from pgstead.errors import PgsteadError, Refused
+from pgstead.reach.work import LONGEST, PATIENCE
 from pgstead.waiting import counting, waiting_for
 
 type Keep = Callable[[Iterator[RowChange]], None]
 """Gets all conflicts, each time that they have been found."""
-
-_ATTEMPTS = 5
-
-_RACES = ("40P01", "23505", "23P01")
-"""A deadlock, or a unique value that another transaction has taken meanwhile."""
 
 _ROOM_FACTOR = 5
 """The leader has the rows as they were sent, in four states as steps, and in the tables."""
@@ -42,6 +38,17 @@ _LITTLE_MEMORY = "SET LOCAL work_mem = '4MB'; SET LOCAL maintenance_work_mem = '
 """Sorts and hashes spill to the disk early, so the leader needs no more memory for more rows."""
 
 _ALONE = "SELECT pg_advisory_xact_lock(hashtextextended('pgstead undo', 0))"
+
+# An abandoned transaction would hold back VACUUM, and keep others from altering its tables.
+_SESSION = f"""SET temp_file_limit = -1; SET jit = off;
+SET idle_in_transaction_session_timeout = '{PATIENCE}s'; SET tcp_user_timeout = '{PATIENCE}s';
+SELECT set_config(name, '1s', false) FROM pg_settings
+WHERE name = 'client_connection_check_interval'"""
+
+# Once committed, they would keep others from dropping or altering the tables.
+_DROP_VIEWS = """
+SELECT format('DROP VIEW %s CASCADE', string_agg(oid::regclass::text, ', ')) FROM pg_class
+WHERE relnamespace = pg_my_temp_schema() AND relkind = 'v' HAVING count(*) > 0"""
 
 _DROPPED = """
 SELECT oid::regclass::text, oid IN (SELECT indrelid FROM pg_index) FROM pg_class
@@ -70,7 +77,10 @@ def _inexact(reason: str, table: str | None = None) -> Inexact:
 
 @dataclass
 class Reversal:
-    """An undo that is ready. `dropped` brings back tables; `notes` are sentences for the user."""
+    """An undo that is ready. `dropped` brings back tables; `notes` are sentences for the user.
+
+    So are `warnings`, of what has failed after its commit.
+    """
 
     copy: OldCopy
     old: Database
@@ -80,6 +90,7 @@ class Reversal:
     dropped: TablesPlan | None = None
     sequences: dict[str, int] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     def plan(self, *, overwrite: bool, keep: Keep | None = None) -> tuple[TableRepair, ...]:
         """What would happen to the rows now. Nothing is changed or locked."""
@@ -90,47 +101,54 @@ class Reversal:
             live.connection.transaction(force_rollback=True),
             reactions.unseen(live),
         ):
-            return self._find(overwrite=overwrite, lock=False, keep=keep)
+            found = self._find(overwrite=overwrite, lock=False)
+            if keep:
+                repair.save_conflicts(live, self.steps)
+                self._hand_over(keep)
+            return found
 
     def apply(
         self, *, overwrite: bool, keep: Keep | None = None
     ) -> tuple[tuple[TableRepair, ...], int]:
         """Do it, by the rows as they are now; also returns the id of this transaction."""
-        with self._refusing():
-            for _ in range(_ATTEMPTS - 1):
-                try:
-                    return self._attempt(overwrite=overwrite, keep=keep)
-                except ServerError as error:
-                    if error.code not in _RACES:
-                        raise
-            return self._attempt(overwrite=overwrite, keep=keep)
-
-    def _attempt(
-        self, *, overwrite: bool, keep: Keep | None
-    ) -> tuple[tuple[TableRepair, ...], int]:
-        live = self.live
+        live, names = self.live, [steps.shape.name for steps in self.steps]
         found: list[TableRepair] = []
+        late: Sequence[creation.LateKey] = ()
 
         def repair_rows() -> None:
-            found.extend(self._find(overwrite=overwrite, lock=True, keep=keep))
+            found[:] = self._find(overwrite=overwrite, lock=True)
+            if keep:
+                repair.save_conflicts(live, self.steps)
             with waiting_for("the rows to be written", LONGEST):
                 repair.write(live, self.steps)
-            for name, value in self.sequences.items():
-                live.rows(_SEQUENCE.format(name=literal(name), value=value))
 
-        with live.transaction(), reactions.unseen(live):
+        with self._refusing(), live.transaction(), reactions.unseen(live):
             live.rows(_ALONE)
             if self.dropped:
-                tables.bring_back_tables(
-                    self.copy, self.old, live, self.dropped, before_references=repair_rows
-                )
+                rows = tables.Repair(repair_rows, names) if names else None
+                late = tables.bring_back_tables(self.copy, self.old, live, self.dropped, rows)
             else:
-                repair_rows()
+                giving_way(self.copy.leader, live, repair_rows, names)
+            for name, value in self.sequences.items():
+                live.rows(_SEQUENCE.format(name=literal(name), value=value))
             xid = marks.mark_undone(live, self.held.xid)
+            for statement in live.column(_DROP_VIEWS):
+                live.rows(statement)
+        try:
+            if keep and names:
+                self._hand_over(keep)
+        except PgsteadError as error:
+            self.warnings.append(f"not all conflicts were saved: {error.message}")
+        with suppress(ServerError):
             live.rows("DISCARD TEMP")
+        self.warnings += creation.validate_keys(live, late)
         return tuple(found), xid
 
-    def _find(self, *, overwrite: bool, lock: bool, keep: Keep | None) -> tuple[TableRepair, ...]:
+    def _hand_over(self, keep: Keep) -> None:
+        with closing(repair.saved_conflicts(self.live, self.steps)) as conflicts:
+            keep(conflicts)
+
+    def _find(self, *, overwrite: bool, lock: bool) -> tuple[TableRepair, ...]:
         live = self.live
         if not self.steps:
             return ()
@@ -150,8 +168,6 @@ class Reversal:
         if rules.earlier is not None and not overwrite:
             for steps in self.steps:
                 leave_due_steps(live, steps, rules.earlier)
-        if keep:
-            keep(repair.conflicts(live, self.steps))
         return repair.summary(live, self.steps)
 
     @contextmanager
@@ -175,7 +191,7 @@ class Reversal:
 def live_session(copy: OldCopy, old: Database) -> Iterator[Database]:
     """One in the leader's same database. Indexes and checks compute as for the application."""
     with copy.leader.database(_live_name(copy, old)) as live:
-        live.rows("SET temp_file_limit = -1; SET jit = off")
+        live.rows(_SESSION)
         defaults = settings.defaults(copy.leader, live)
         live.computing = settings.computing(defaults.of_role(settings.writer(live, defaults)), live)
         yield live
@@ -188,7 +204,7 @@ def reversal(
     """Read the transaction that the copy holds. Raises `Refused`, or `Inexact` with its reason."""
     name = database_name(copy, database)
     with ExitStack() as sessions:
-        old = sessions.enter_context(copy.side.database(name))
+        old = sessions.enter_context(copy.database(name))
         live = sessions.enter_context(live_session(copy, old))
         undo = Reversal(copy, old, live, changes.held_commit(old, xid, files, removed))
         dropped = changes.dropped_tables(old, undo.held)
@@ -200,7 +216,7 @@ def reversal(
             _plan_dropped(undo, dropped)
         if changed or not dropped:
             before = _read_before(undo, changed)
-            undo.old = sessions.enter_context(copy.side.database(name))
+            undo.old = sessions.enter_context(copy.database(name))
             _read_after(undo, changed, before, drops=bool(dropped))
         yield undo
 

@@ -6,6 +6,7 @@ import difflib
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from pgstead.agent.common.units import some
 from pgstead.clusters.imports import owners, reactions
@@ -14,6 +15,7 @@ from pgstead.clusters.undo import creation, definitions, dependencies, renaming,
 from pgstead.clusters.undo.definitions import Definition, Phase
 from pgstead.clusters.undo.dependencies import PG_CLASS, Address, Choice, Graph
 from pgstead.clusters.undo.disks import check_room, folder_of
+from pgstead.clusters.undo.locks import giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.table_rows import BATCH_BYTES, TableRows
 from pgstead.errors import Refused
@@ -88,6 +90,13 @@ class TablesPlan:
     sequences: tuple[tuple[str, int, bool], ...] = ()
 
 
+class Repair(NamedTuple):
+    """Work on the rows of live `tables`, which may be rolled back and called again."""
+
+    run: Callable[[], None]
+    tables: Sequence[str]
+
+
 def find_table(old: Database, name: str) -> int:
     """The OID of a table, by its name with or without schema and quotes. Raises `Refused`."""
     tables, parts = old.rows(_TABLES), renaming.name_parts(old, name)
@@ -147,6 +156,7 @@ def plan_tables(
         creation.without_unsafe_validation(old, live, one, choice.notes)
         for one in definitions.of_choice(copy, old, choice, detached=detached)
     ]
+    found = [creation.with_bound(old, choice, one) for one in found]
     oids = [one.entry.address[1] for one in found if one.entry.address[0] == PG_CLASS]
     relations = [_Relation(*row) for row in old.rows(_RELATIONS.format(oids=literal(oids)))]
     _check_room(old, live, oids)
@@ -158,6 +168,7 @@ def plan_tables(
             totals[one.root] += counts[one.oid]
     notes = [*choice.notes, *_lost_columns(old, choice, choice.dropped or family)]
     notes += _remarks(old, live, found, relations, is_renamed=new_name is not None)
+    notes += creation.long_locks(old, live, choice, found)
     sequences: list[tuple[str, int, bool]] = [
         old.rows(f"SELECT {literal(one.name)}, last_value, is_called FROM {one.name}")[0]
         for one in relations
@@ -244,7 +255,7 @@ def _remarks(
                 " has the table too"
             )
         return [*notes, "it comes without triggers, rules, foreign keys, views and publications"]
-    attached = {one.table for one in found if one.parent and one.phase is Phase.ON_LIVE_TABLES}
+    attached = {one.table for one in found if one.joins_live_parent}
     names = [one.name for one in relations if one.root not in attached]
     if publications := old.column(_PUBLICATIONS.format(tables=literal(names))):
         notes.append(
@@ -265,49 +276,60 @@ def keep_rows(old: Database, plan: TablesPlan) -> TablesPlan:
 
 
 def bring_back_tables(
-    copy: OldCopy,
-    old: Database,
-    live: Database,
-    plan: TablesPlan,
-    *,
-    before_references: Callable[[], None] = lambda: None,
-) -> None:
-    """Within a transaction of `live`, which has to be rolled back after an error.
+    copy: OldCopy, old: Database, live: Database, plan: TablesPlan, repair: Repair | None = None
+) -> list[creation.LateKey]:
+    """Within a transaction of `live`, which has to end soon; then come `creation.validate_keys`.
 
-    `before_references` is called once the rows are in, before any live table is locked and before
-    foreign keys are validated.
+    The `repair` follows the tables' rows, and precedes whatever reads or checks other tables.
     """
     creator = creation.Creator(live)
 
-    def create(phase: Phase) -> None:
-        due = [one for one in plan.definitions if one.phase is phase]
-        with counting("objects to be created", due) as each:
-            for definition in each:
-                creator.create(definition)
+    def read() -> None:
+        _refresh_views(creator, live, plan)
+        owners.look_again(live)
+        creator.read_ahead(plan.definitions)
+
+    def change_live_tables() -> None:
+        if repair:
+            repair.run()
+            read()
+        for phase in (Phase.ON_LIVE_TABLES, Phase.FOREIGN_KEYS, Phase.EVENT_TRIGGERS):
+            _create(creator, plan, phase)
 
     with reactions.unseen(live), creation.settings(live, {"check_function_bodies": "off"}):
         owners.look_again(live)
-        create(Phase.BEFORE_ROWS)
-        for name, value, is_called in plan.sequences:
-            live.rows(f"SELECT setval({literal(name)}, {value}, {is_called})")
-        # DROP is not replicated, so subscribers still have the rows that they are about to get.
-        names = [one.name for one in plan.relations]
-        if live.column(_PUBLICATIONS.format(tables=literal(names))):
-            live.rows(f"TRUNCATE {', '.join(plan.tables)}")
-        owners.look_again(live)
-        with creation.refusing(f"the rows of {some(plan.tables)}"):
-            table_rows.load(copy, old, live, plan.rows)
-        with owners.computing(live):
-            create(Phase.AFTER_ROWS)
-            for one in plan.relations:
-                if one.name in plan.tables:
-                    creator.run_with_path(one.owner, f"ANALYZE {one.name}")
-        before_references()
-        _refresh_views(creator, live, plan)
-        owners.look_again(live)
-        create(Phase.ON_LIVE_TABLES)
-        create(Phase.FOREIGN_KEYS)
-        create(Phase.EVENT_TRIGGERS)
+        _fill(creator, copy, old, plan)
+        if not repair:
+            read()
+        giving_way(copy.leader, live, change_live_tables, repair.tables if repair else ())
+    return [key for keys in creator.late.values() for key in keys]
+
+
+def _create(creator: creation.Creator, plan: TablesPlan, phase: Phase) -> None:
+    due = [one for one in plan.definitions if one.phase is phase]
+    with counting("objects to be created", due) as each:
+        for definition in each:
+            creator.create(definition)
+
+
+def _fill(creator: creation.Creator, copy: OldCopy, old: Database, plan: TablesPlan) -> None:
+    """Create the tables with their rows and indexes, which no application has to wait for."""
+    live = creator.live
+    _create(creator, plan, Phase.BEFORE_ROWS)
+    for name, value, is_called in plan.sequences:
+        live.rows(f"SELECT setval({literal(name)}, {value}, {is_called})")
+    # DROP is not replicated, so subscribers still have the rows that they are about to get.
+    names = [one.name for one in plan.relations]
+    if live.column(_PUBLICATIONS.format(tables=literal(names))):
+        live.rows(f"TRUNCATE {', '.join(plan.tables)}")
+    owners.look_again(live)
+    with creation.refusing(f"the rows of {some(plan.tables)}"):
+        table_rows.load(copy, old, live, plan.rows)
+    with owners.computing(live):
+        _create(creator, plan, Phase.AFTER_ROWS)
+        for one in plan.relations:
+            if one.name in plan.tables:
+                creator.run_with_path(one.owner, f"ANALYZE {one.name}")
 
 
 def _refresh_views(creator: creation.Creator, live: Database, plan: TablesPlan) -> None:

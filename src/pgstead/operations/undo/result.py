@@ -21,7 +21,7 @@ class Undone:
     `rows` are the repairs of tables that exist. `tables` come back whole, each with so many rows,
     and other `objects` with them. A database that comes back whole has `whole_database` bytes.
     `transaction` is the id with which a repair of rows can itself be undone. `notes` are sentences
-    for the user.
+    for the user, and so are `warnings`, of what has failed once everything was back.
     """
 
     target: str
@@ -35,6 +35,7 @@ class Undone:
     applied: bool = False
     transaction: int | None = None
     seconds: float = 0.0
+    warnings: tuple[str, ...] = ()
 
     @property
     def conflicts(self) -> int:

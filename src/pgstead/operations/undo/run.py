@@ -20,14 +20,8 @@ from pgstead.clients.postgres.logins import verified
 from pgstead.clusters.imports.sides import ServerError, Side, literal
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.clusters.undo import databases, tables
-from pgstead.clusters.undo.old_copy import (
-    COPY,
-    LEADER,
-    UNSEEN,
-    OldCopy,
-    OnMachine,
-    roll_back_prepared,
-)
+from pgstead.clusters.undo.creation import validate_keys
+from pgstead.clusters.undo.old_copy import COPY, LEADER, UNSEEN, OldCopy, OnMachine
 from pgstead.clusters.undo.reversal import Inexact, database_name, live_session, reversal
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations.backups.preview import PORT, OpenCopy, copy_of_database, spare_copy
@@ -136,7 +130,8 @@ def undo(
                 def apply() -> Undone:
                     rows, own = found.apply(overwrite=overwrite, keep=keep)
                     is_reversible = not found.dropped and any(repair.written for repair in rows)
-                    return replace(plan, rows=rows, transaction=own if is_reversible else None)
+                    done = replace(plan, rows=rows, warnings=tuple(found.warnings))
+                    return replace(done, transaction=own if is_reversible else None)
 
                 return run.finish(plan, apply)
 
@@ -183,8 +178,7 @@ def bring_back(
             copy = _old_copy(run, opened)
             if table is None:
                 return _bring_back_database(run, copy, planned.goal, database, new_name)
-            with copy.side.database(database) as old, live_session(copy, old) as live:
-                roll_back_prepared(old)
+            with copy.database(database) as old, live_session(copy, old) as live:
                 oid = tables.find_table(old, table)
                 found = tables.plan_tables(copy, old, live, [oid], new_name=new_name)
                 plan = Undone(
@@ -198,8 +192,8 @@ def bring_back(
 
                 def apply() -> Undone:
                     with live.transaction():
-                        tables.bring_back_tables(copy, old, live, found)
-                    return plan
+                        late = tables.bring_back_tables(copy, old, live, found)
+                    return replace(plan, warnings=tuple(validate_keys(live, late)))
 
                 return run.finish(plan, apply)
 

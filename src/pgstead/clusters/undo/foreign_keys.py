@@ -1,0 +1,77 @@
+"""Foreign keys as the catalogs have them, and a query for the rows that break one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from pgstead.clusters.imports.sides import Database, literal
+from pgstead.clusters.undo.shapes import compare, comparison_of
+
+_PAIRS = """unnest(conkey, confkey, conffeqop, conppeqop, conpfeqop) WITH ORDINALITY
+  AS pairs (own, other, of_children, of_parents, of_both, at)
+  JOIN pg_attribute child ON (child.attrelid, child.attnum) = (conrelid, own)
+  JOIN pg_attribute parent ON (parent.attrelid, parent.attnum) = (confrelid, other)"""
+
+
+def of_each_column(value: str) -> str:
+    """SQL for an array over a key in pg_constraint; `child` and `parent` are in pg_attribute."""
+    return f"ARRAY(SELECT {value} FROM {_PAIRS} ORDER BY at)"
+
+
+def comparisons(operator: str, left: str, right: str) -> str:
+    """Likewise, with `comparison_of` each column."""
+    types = f"{left}.atttypid", f"{right}.atttypid"
+    return f"to_json({of_each_column(comparison_of(operator, *types, f'{left}.attcollation'))})"
+
+
+# A key has a further row for each partition that it refers to.
+_KEYS = f"""
+SELECT quote_ident(conname), conrelid::regclass::text, confrelid::regclass::text,
+  conrelid IN (SELECT partrelid FROM pg_partitioned_table), pg_get_constraintdef(oid),
+  {of_each_column("quote_ident(child.attname)")}, {of_each_column("quote_ident(parent.attname)")},
+  {comparisons("of_both", "parent", "child")}, confmatchtype = 'f'
+FROM pg_constraint c WHERE contype = 'f' AND convalidated
+  AND NOT EXISTS (SELECT FROM pg_constraint WHERE (oid, conrelid) = (c.conparentid, c.conrelid))"""
+
+
+@dataclass(frozen=True, slots=True)
+class ForeignKey:
+    """A valid one. `clause` follows its name in ADD CONSTRAINT."""
+
+    name: str
+    table: str
+    referenced: str
+    is_partitioned: bool
+    clause: str
+    columns: Sequence[str]
+    referenced_columns: Sequence[str]
+    equals: Sequence[Sequence[str]]
+    matches_fully: bool
+
+    def violations(self, tables: Sequence[str], referenced: Sequence[str]) -> str:
+        """A query for the number of rows without a match. Both lists name each partition."""
+        keys = [f"k{at}" for at in range(len(self.columns))]
+
+        def rows(names: Sequence[str], columns: Sequence[str], alias: str) -> str:
+            selects = (f"SELECT {', '.join(columns)} FROM ONLY {name}" for name in names)
+            return f"({' UNION ALL '.join(selects)}) AS {alias} ({', '.join(keys)})"
+
+        pairs = zip(keys, self.equals, strict=True)
+        matches = " AND ".join(compare(f"p.{key}", equals, f"f.{key}") for key, equals in pairs)
+        return (
+            f"SELECT count(*) FROM {rows(tables, self.columns, 'f')}"
+            f" WHERE num_nulls({', '.join(keys)}) < {len(keys) if self.matches_fully else 1}"
+            f" AND NOT EXISTS (SELECT FROM {rows(referenced, self.referenced_columns, 'p')}"
+            f" WHERE {matches})"
+        )
+
+
+def key_with_oid(database: Database, oid: int) -> ForeignKey | None:
+    """None if it is NOT VALID."""
+    return next((ForeignKey(*row) for row in database.rows(f"{_KEYS} AND oid = {oid}")), None)
+
+
+def keys_of(database: Database, table: str) -> list[ForeignKey]:
+    asked = f"{_KEYS} AND conrelid = {literal(table)}::regclass ORDER BY oid"
+    return [ForeignKey(*row) for row in database.rows(asked)]
