@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from array import array
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -33,15 +35,15 @@ class _Traces(NamedTuple):
     """What a segment has of one transaction. `commit` may be that of its top transaction.
 
     `has_begun` tells that the segment has this id or a later one; `is_first`, that no segment
-    before has it; `is_over`, that no later one has. `files` are the pairs of a database and a
-    file, by each id that may be its own or a subtransaction's.
+    before has it; `is_over`, that no later one has. `writers` has, by database and file, the
+    ids that may be its own or a subtransaction's. A loop with an exception block has one per row.
     """
 
     has_begun: bool
     is_first: bool
     is_over: bool
     commit: CommitRecord | None
-    files: dict[int, set[tuple[int, int]]]
+    writers: dict[tuple[int, int], array[int]]
     dropped_database: int | None
 
 
@@ -55,19 +57,19 @@ def _read_traces(line: WalLine, number: int, then: range, xid: int) -> _Traces |
             commit = one
         else:
             others.update((one.xid, *one.subtransactions))
-    files: dict[int, set[tuple[int, int]]] = {}
+    writers: dict[tuple[int, int], array[int]] = defaultdict(lambda: array("I"))
     for writer, database, file, _ in summary.rows:
         if writer not in others and not precedes(writer, xid):
-            files.setdefault(writer, set()).add((database, file))
+            writers[database, file].append(writer)
     is_first = summary.next_xid is not None and not precedes(xid, summary.next_xid)
     has_ended = summary.oldest_running is not None and precedes(xid, summary.oldest_running)
-    has_begun = any((commit, files, summary.next_xid and not is_first))
+    has_begun = any((commit, writers, summary.next_xid and not is_first))
     return _Traces(
         has_begun=has_begun or any(one and not precedes(one, xid) for one in others),
         is_first=is_first,
         is_over=has_ended or xid in summary.aborted,
         commit=commit,
-        files=files,
+        writers=writers,
         dropped_database=summary.dropped_databases.get(xid),
     )
 
@@ -156,7 +158,7 @@ def _describe(
         found = read(number)
         if found is None:
             break
-        files.update(*(found.files[xid] for xid in own & found.files.keys()))
+        files.update(file for file, ids in found.writers.items() if not own.isdisjoint(ids))
         dropped = dropped or found.dropped_database
         if found.is_first:
             is_complete = True
