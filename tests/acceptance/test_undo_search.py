@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -164,7 +165,10 @@ NO_MISTAKES = (
     "CREATE TABLE t AS SELECT generate_series(1, 99); DROP TABLE t",
     "VACUUM FULL orders",
     "VACUUM FULL pg_class",
+    "VACUUM FULL pg_attribute",
     "CLUSTER orders USING orders_pkey",
+    "ALTER TABLE copied SET UNLOGGED",
+    "ALTER TABLE copied SET LOGGED",
     "REINDEX TABLE orders",
     "DROP INDEX spare",
     "REFRESH MATERIALIZED VIEW CONCURRENTLY prices",
@@ -175,7 +179,7 @@ NO_MISTAKES = (
 
 def make_mistakes(server: BackupServer) -> tuple[float, list[tuple[int, str, str]]]:
     """Since when, and what is to be listed. No table keeps the file that it had."""
-    server.sql("CREATE DATABASE shop")
+    server.sql("CREATE DATABASE shop STRATEGY file_copy")  # the WAL then lacks its schemas
     server.sql("CREATE TABLE carts AS SELECT generate_series(1, 60) AS n", "shop")
     server.sql(TABLES)
     expected = []
@@ -200,6 +204,7 @@ def make_mistakes(server: BackupServer) -> tuple[float, list[tuple[int, str, str
     for statement in NO_MISTAKES:
         server.sql(statement)
     mistake("altered columns of public.queue", "ALTER TABLE queue ALTER n TYPE bigint")
+    server.sql("ALTER TABLE queue ALTER n SET NOT NULL")
     copy = "COPY events FROM PROGRAM 'seq 0 299'"
     mistake("inserted 300 rows into public.events", copy)
     mistake("updated 200 rows of public.events", "UPDATE events SET n = n + 50 WHERE n < 200")
@@ -207,7 +212,7 @@ def make_mistakes(server: BackupServer) -> tuple[float, list[tuple[int, str, str
     mistake("dropped public.events_3", "DROP TABLE events_3")
     mistake("truncated public.events", "TRUNCATE events")
     mistake("dropped public.events", "DROP TABLE events")
-    server.sql("VACUUM FULL pg_class")
+    server.sql("VACUUM FULL pg_class, pg_attribute")
     mistake("deleted 50 rows of public.queue", "DELETE FROM queue")
     mistake("truncated public.queue", "TRUNCATE queue")
     mistake(
@@ -267,6 +272,66 @@ def test_mistakes_are_listed_by_name_across_a_failover(server: BackupServer) -> 
         _, warnings = list_transactions(archive_of(server), since=since - 3600)
     assert "the WAL archive begins at" in warnings[0]
     assert "there is a gap in the WAL archive from" in warnings[1]
+
+
+def a_moment_later(server: BackupServer) -> float:
+    """A time for which the search does not have to read the WAL that was written so far."""
+    for statement in ("pg_switch_wal()", "txid_current()", "pg_switch_wal()", "pg_sleep(1.1)"):
+        server.sql(f"SELECT {statement}")
+    return time.time()
+
+
+def words_since(server: BackupServer, since: float, table: str | None = None) -> list[str]:
+    found, warnings = list_transactions(archive_of(server), since=since, table=table)
+    return [*(one.what for one in found), *warnings]
+
+
+def repack(server: BackupServer, table: str) -> None:
+    """What pg_repack does to the catalog and to the files."""
+    oid = server.sql(f"SELECT '{table}'::regclass::oid")
+    twin = f"repack.table_{oid}"
+    run(server, "CREATE SCHEMA repack", f"CREATE TABLE {twin} AS TABLE {table}")
+    both = file_of(server, table) + file_of(server, twin)
+    server.sql(
+        f"UPDATE pg_class SET relfilenode = {both} - relfilenode::int8"
+        f" WHERE oid IN ({oid}, '{twin}'::regclass)"
+    )
+    server.sql(f"DROP TABLE {twin}")
+
+
+def test_changes_are_found_through_a_parent_and_after_pg_repack(server: BackupServer) -> None:
+    server.sql("CREATE TABLE metrics (n int); CREATE TABLE chunk () INHERITS (metrics)")
+    since = time.time()
+    server.sql("INSERT INTO chunk SELECT generate_series(1, 20)")
+    repack(server, "chunk")
+    assert words_since(server, since) == ["inserted 20 rows into public.chunk"]
+    assert words_since(server, since, "metrics") == ["inserted 20 rows into public.chunk"]
+
+
+def test_a_transaction_that_began_long_before_is_listed_or_named(server: BackupServer) -> None:
+    """Its page of pg_class has the last image in a segment before its begin."""
+    server.sql("CHECKPOINT")
+    server.sql("CREATE TABLE drafts AS SELECT generate_series(1, 20) AS n")
+    server.sql("SELECT pg_switch_wal()")
+    if server.sql("SELECT current_setting('server_version_num')::int") >= 160_000:
+        server.sql("SELECT pg_log_standby_snapshot()")
+    run(server, "DROP TABLE drafts", "PREPARE TRANSACTION 'p'")
+    server.sql("SELECT pg_switch_wal()")
+    server.sql("CHECKPOINT")
+    since = a_moment_later(server)
+    server.sql("COMMIT PREPARED 'p'")
+    assert words_since(server, since) == ["dropped public.drafts"]
+
+    xid = run(
+        server, "CREATE TABLE lost AS SELECT generate_series(1, 20)", "PREPARE TRANSACTION 'p'"
+    )
+    name = server.sql("SELECT pg_walfile_name(pg_current_wal_lsn())")
+    since = a_moment_later(server)
+    server.sql("COMMIT PREPARED 'p'")
+    server.ask("flush")
+    with hidden(next(server.repository.glob(f"**/{name}-*"))):
+        (warning,) = words_since(server, since)
+    assert re.search(rf"the list may lack changes by transactions? {xid}\b", warning)
 
 
 @pytest.mark.exhaustive

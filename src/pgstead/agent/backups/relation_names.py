@@ -35,6 +35,9 @@ PG_CLASS, PG_DATABASE, PG_INHERITS, PG_NAMESPACE = 1259, 1262, 2611, 2615
 
 FIRST_USER_OID = 16384
 
+_PUBLIC = 2200
+"""The OID of that schema. The WAL seldom has the schemas of a database that was dropped."""
+
 Key = tuple[int, int]
 """A database, and an OID or a file in it."""
 
@@ -43,16 +46,19 @@ _HAS_PREFIX, _HAS_SUFFIX = 0x20, 0x40
 _ROW_HEADER_SIZE = 23
 
 _RELATIONS = """
-SELECT c.oid::int8, relname, relnamespace::int8, nspname, relkind, inhparent::int8,
+SELECT c.oid::int8, relname, relnamespace::int8, nspname, relkind, relispartition, inhparent::int8,
   coalesce(pg_relation_filenode(c.oid), 0)::int8 AS file,
   ARRAY(SELECT DISTINCT jsonb_build_array(xmin::text::int8, attisdropped) FROM pg_attribute
     WHERE attrelid = c.oid AND attnum > 0 AND c.oid >= 16384 AND relkind IN ('r', 'p')) AS columns
 FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
-  LEFT JOIN pg_inherits ON inhrelid = c.oid AND relispartition
+  LEFT JOIN pg_inherits ON inhrelid = c.oid
 WHERE relpersistence <> 't' AND relkind IN ('r', 'p', 't', 'm')
 """
 
 _SCHEMAS = "SELECT oid::int8, nspname FROM pg_namespace"
+
+_REPACKED = re.compile(r"table_(\d+)")
+"""pg_repack's copy of the table with that OID, in the schema `repack`. They then swap files."""
 
 
 class Relation(NamedTuple):
@@ -64,14 +70,14 @@ class Relation(NamedTuple):
     kind: str
     file: int
     is_partition: bool
-    is_temporary: bool = False
+    persistence: str = "p"
     tablespace: int = 0
     rewrites: int = 0
 
     @property
     def is_table(self) -> bool:
         """Whether it is a user's lasting table."""
-        is_own = self.oid >= FIRST_USER_OID and not self.rewrites and not self.is_temporary
+        is_own = self.oid >= FIRST_USER_OID and not self.rewrites and self.persistence != "t"
         return is_own and self.kind in ("r", "p")
 
 
@@ -86,6 +92,7 @@ class SchemaChanges:
     deleted: set[Key] = field(default_factory=set)
     new_files: dict[Key, set[int]] = field(default_factory=dict)
     rewritten: set[Key] = field(default_factory=set)
+    rewrites_catalog: bool = False
     is_complete: bool = True
 
     @property
@@ -104,7 +111,7 @@ class SchemaChanges:
 
 
 class Catalog:
-    """Databases, schemas and relations. `files` gives the relation's OID, `parents` a partition's.
+    """Databases, schemas and relations. `files` gives the relation's OID, `parents` a child's.
 
     `catalog_files` tells which catalog a file is; None stands for any database. `column_changes`
     has, by the id that last changed a column, its table and whether it was dropped.
@@ -128,10 +135,13 @@ class Catalog:
         for name, known in vars(self).items():
             known.update(getattr(newer, name))
 
-    def lineage(self, table: Key) -> list[Key]:
-        """A table, and the partitioned tables that it is part of; the topmost is last."""
+    def lineage(self, table: Key, *, inherited: bool = False) -> list[Key]:
+        """A table, and the partitioned tables that it is part of; the topmost is last.
+
+        With `inherited`, also those that it inherits from, as a chunk does from its hypertable.
+        """
         found = [table]
-        while self.relations[found[-1]].is_partition:
+        while inherited or self.relations[found[-1]].is_partition:
             parent = (table[0], self.parents.get(found[-1], 0))
             if parent not in self.relations or parent in found:
                 break
@@ -144,7 +154,7 @@ class Catalog:
 
     def is_named(self, table: Key, wanted: str) -> bool:
         """Whether it or a table that it is part of has that name, with or without the schema."""
-        for parts in map(self._name_parts, self.lineage(table)):
+        for parts in map(self._name_parts, self.lineage(table, inherited=True)):
             for some in (parts, parts[-1:]):
                 spellings = (".".join(some), ".".join(map(_quoted, some)))
                 if wanted in spellings or _unquoted(wanted) == some:
@@ -153,7 +163,8 @@ class Catalog:
 
     def _name_parts(self, table: Key) -> list[str]:
         relation = self.relations[table]
-        schema = self.schemas.get((table[0], relation.schema))
+        usual = "public" if relation.schema == _PUBLIC else None
+        schema = self.schemas.get((table[0], relation.schema), usual)
         return [schema, relation.name] if schema else [relation.name]
 
 
@@ -201,7 +212,7 @@ def read_catalog(server: Server, only: str | None = None) -> Catalog:
                 oid, file, parent = row["oid"], row["file"], row["inhparent"]
                 name, schema, kind = _decoded(row["relname"]), row["relnamespace"], row["relkind"]
                 catalog.relations[database, oid] = Relation(
-                    oid, name, schema, kind, file, is_partition=bool(parent)
+                    oid, name, schema, kind, file, row["relispartition"]
                 )
                 catalog.files[database, file] = oid
                 for xid, is_dropped in row["columns"]:
@@ -216,7 +227,8 @@ def read_catalog(server: Server, only: str | None = None) -> Catalog:
 class CatalogHistory:
     """Replays the catalogs' records, the oldest first, to learn every name that they have had.
 
-    It notes the `changes` of the transactions in `tops`, which gives the top one of each id.
+    It notes the `changes` of the transactions in `tops`, which gives the top one of each id. Of
+    others, it notes only the files that they fill for a rewrite.
     """
 
     def __init__(self, present: Catalog, tops: Mapping[int, int]) -> None:
@@ -245,7 +257,7 @@ class CatalogHistory:
                 self._learn(catalog, first.database, new, is_last=True)
             elif old:
                 self._learn(catalog, first.database, old, is_last=True)
-            if catalog == PG_CLASS and record.xid in self._tops:
+            if catalog == PG_CLASS:
                 self._note_change(record, old, new)
 
     def _page(self, block: Block) -> dict[int, bytes]:
@@ -271,14 +283,17 @@ class CatalogHistory:
                 page[number] = new
         return old, page.get(number)
 
-    def _relation(self, row: bytes) -> Relation:
+    def _relation(self, database: int, row: bytes) -> Relation:
         """The layout is that of pg_class.h."""
         oid, name, schema, file, tablespace = struct.unpack_from("=I64sI16xII", row)
         persistence, kind, is_partition, rewrites = struct.unpack_from(
             "=2xcc11x?I", row, self._flags_at
         )
-        facts = (is_partition, persistence == b"t", tablespace, rewrites)
-        return Relation(oid, _decoded(name), schema, kind.decode(), file, *facts)
+        name = _decoded(name)
+        if self._present.schemas.get((database, schema)) == "repack":
+            rewrites = int(copy[1]) if (copy := _REPACKED.fullmatch(name)) else rewrites
+        facts = (is_partition, persistence.decode(), tablespace, rewrites)
+        return Relation(oid, name, schema, kind.decode(), file, *facts)
 
     def _learn(self, catalog: int, database: int, row: bytes, *, is_last: bool) -> None:
         """Unless a row `is_last`, it may be older than one that is already known."""
@@ -295,26 +310,35 @@ class CatalogHistory:
             keep(known.schemas, (database, oid), _decoded(row[4:68]))
         elif catalog == PG_INHERITS:
             keep(known.parents, (database, oid), struct.unpack_from("=I", row, 4)[0])
-        elif not (relation := self._relation(row)).is_temporary:
+        elif (relation := self._relation(database, row)).persistence != "t":
             keep(known.files, (database, relation.file), relation.rewrites or oid)
             if not relation.rewrites and relation.kind in ("r", "p"):
                 keep(known.relations, (database, oid), relation)
 
     def _note_change(self, record: CatalogRecord, old: bytes | None, new: bytes | None) -> None:
-        changes, database = self.changes[self._tops[record.xid]], record.blocks[0].database
-        before, after = (self._relation(row) if row else None for row in (old, new))
-        operation = operation_of(record)
+        operation, database = operation_of(record), record.blocks[0].database
+        before, after = (self._relation(database, row) if row else None for row in (old, new))
+        if record.xid not in self._tops:
+            if operation == INSERT and after and after.rewrites:
+                self.changes[record.xid].rewritten.add((database, after.file))
+            return
+        changes = self.changes[self._tops[record.xid]]
         if operation in (DELETE, UPDATE, HOT_UPDATE) and not before:
             changes.is_complete = False
         elif operation == INSERT and after:
             changes.created.add((database, after.oid))
             if after.rewrites:
                 changes.rewritten.add((database, after.file))
+                changes.rewrites_catalog |= after.rewrites < FIRST_USER_OID
         elif operation == DELETE and before and before.is_table:
             changes.deleted.add((database, before.oid))
         elif before and after and after.is_table:
             is_moved = before.tablespace != after.tablespace
-            if before.file != after.file and not is_moved:
+            if (
+                before.file != after.file
+                and not is_moved
+                and before.persistence == after.persistence
+            ):
                 changes.new_files.setdefault((database, after.oid), set()).add(after.file)
 
 

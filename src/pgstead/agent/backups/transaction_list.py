@@ -73,7 +73,7 @@ class _Request:
 
 
 class _Work:
-    """A committed transaction. `rows` are items of `SegmentSummary.rows`.
+    """A committed transaction. `rows` counts by database, file and operation.
 
     `columns` are items of `Catalog.column_changes`.
     """
@@ -82,14 +82,14 @@ class _Work:
 
     def __init__(self, commit: CommitRecord) -> None:
         self.commit = commit
-        self.rows: list[tuple[tuple[int, int, int, int], int]] = []
+        self.rows: dict[tuple[int, int, int], int] = {}
         self.dropped_database = 0
         self.columns: list[tuple[Key, bool]] = []
         self.is_whole = True
 
     def files(self) -> set[Key]:
         """Those that it changed or removed."""
-        return {*(key[1:3] for key, _ in self.rows), *self.commit.removed}
+        return {*(key[:2] for key in self.rows), *self.commit.removed}
 
 
 @dataclass
@@ -113,15 +113,12 @@ class TableChange:
 
 @dataclass
 class Listed:
-    """`is_whole` is false if it may have begun in WAL that is missing."""
-
     xid: int
     position: int
     at: float
     database: str
     tables: list[TableChange]
     drops_database: bool
-    is_whole: bool
 
 
 @dataclass
@@ -130,14 +127,16 @@ class Found:
 
     `begins` is the time of the archive's first commit, if it does not reach back far enough.
     `gaps` are the times of the commits around missing WAL; None where there is none. The
-    transactions in `unnamed` changed or removed files whose tables are not known. `unknown` is the
-    wanted database or table, if none has that name.
+    transactions in `unnamed` changed or removed files whose tables are not known, and those in
+    `partial` may have begun in WAL that is missing. `unknown` is the wanted database or table, if
+    none has that name.
     """
 
     transactions: list[Listed] = field(default_factory=list)
     begins: float | None = None
     gaps: list[list[float | None]] = field(default_factory=list)
     unnamed: list[int] = field(default_factory=list)
+    partial: list[int] = field(default_factory=list)
     unknown: str = ""
 
 
@@ -197,6 +196,8 @@ class _Scan:
         """Heaps of the others that may be listed."""
         self.spooled: list[tuple[int, int]] = []
         self.needed_pages: set[tuple[int, int, int]] = set()
+        self.redo: int | None = None
+        """Of a checkpoint before the changes of `needed_pages`; each has had an image since."""
         self.oldest_commit: int | None = None
         self.counts = {
             file: self._may_be_listed((file[0], oid)) for file, oid in present.files.items()
@@ -214,7 +215,7 @@ class _Scan:
 
     def read_back(self, server: Server, line: WalLine, numbers: range) -> None:
         """Read until `since`, and on until the transactions and their tables' names are whole."""
-        reached, redo = None, None
+        reached = None
         for done, number in enumerate(numbers):
             server.report(self._progress(done * line.size))
             summary = self._summary(line, number, numbers[done + 1 :])
@@ -228,9 +229,7 @@ class _Scan:
                 if (self.oldest_commit or inf) >= self.request.since - _DISORDER:
                     continue
                 reached = number
-            else:  # since that checkpoint, each page that was changed has had an image
-                redo = redo or summary.redo
-            lacks_pages = self.needed_pages and (redo is None or number * line.size > redo)
+            lacks_pages = self.needed_pages and number * line.size > (self.redo or 0)
             lacks_names = self.has_dropped_database and reached - number < _SEGMENTS_FOR_NAMES
             if not (self.running or lacks_pages or lacks_names):
                 break
@@ -239,6 +238,9 @@ class _Scan:
             self.found.begins = (self.oldest_commit or 0) / 1e6
         for work in self.running.values():
             work.is_whole = False
+            # All its changes may be in the missing WAL, of which nothing else tells.
+            if reached is not None and work.commit.at <= self.request.until:
+                self.found.partial.append(work.commit.xid)
         self._finish(0, every=True)
 
     def _progress(self, size: int) -> str:
@@ -294,10 +296,10 @@ class _Scan:
     def _add(self, summary: SegmentSummary) -> None:
         self._add_commits(summary)
         running, counts = self.running, self.counts
-        for item in summary.rows.items():
-            xid, database, file, _ = item[0]
+        for (xid, database, file, operation), count in summary.rows.items():
             if xid in running and database and counts.get((database, file), file >= FIRST_USER_OID):
-                running[xid].rows.append(item)
+                rows, key = running[xid].rows, (database, file, operation)
+                rows[key] = rows.get(key, 0) + count
         for xid, database in summary.dropped_databases.items():
             if xid in running:
                 running[xid].dropped_database = database
@@ -307,12 +309,14 @@ class _Scan:
             self._finish(summary.next_xid)
 
     def _put_aside(self, summary: SegmentSummary) -> None:
+        self.redo = self.redo or summary.redo
         for record in reversed(summary.catalog_records):
-            if operation_of(record) in (DELETE, UPDATE, HOT_UPDATE):
+            if operation_of(record) in (DELETE, UPDATE, HOT_UPDATE) and record.xid in self.running:
                 block = old_block(record)
                 is_schema = self.present.catalog_of(block.database, block.file) == PG_NAMESPACE
-                if is_schema or (record.xid in self.removers and record.xid in self.running):
+                if is_schema or record.xid in self.removers:
                     self.needed_pages.add((block.database, block.file, block.page))
+                    self.redo = None
             for block in whole_pages(record):
                 self.needed_pages.discard((block.database, block.file, block.page))
         if summary.catalog_records:
@@ -331,11 +335,11 @@ class _Scan:
 
     def _offer(self, work: _Work) -> None:
         """Keep the largest of each database; for a table, the newest of each file."""
-        database = work.rows[0][0][1]
+        database = next(iter(work.rows))[0]
         if database in self.other_databases:
             return
         if self.request.table is None:
-            rank = sum([rows for _, rows in work.rows])
+            rank = sum(work.rows.values())
             if rank < FEWEST_ROWS:
                 return
             heaps, size = [self.best[database]], self.request.limit + _SPARE
@@ -359,21 +363,25 @@ class _Scan:
         catalog.update(self.present)
         if request.database not in (None, *catalog.databases.values()):
             self.found.unknown = f"database {request.database}"
-        elif request.table and not any(
+        elif request.table is not None and not any(
             catalog.is_named(table, request.table) for table in catalog.relations
         ):
             self.found.unknown = f"table {request.table}"
         names = _Names(catalog, request.table, history.changes, self.removers)
-        listed = []
+        listed, partial = [], set()
         largest = (work for _, _, work in chain(*self.best.values()))
         for work in {*self.removers.values(), *self.altering, *largest}:
             if request.since <= work.commit.at <= request.until:
                 one = names.describe(work)
                 if request.database in (None, one.database):
                     listed.append(one)
+                    if not work.is_whole:
+                        partial.add(one.xid)
                     if names.lacks_names(work):
                         self.found.unnamed.append(one.xid)
         self.found.transactions = _chosen(listed, request)
+        partial &= {one.xid for one in self.found.transactions}
+        self.found.partial = list(partial.union(self.found.partial))
         self.found.gaps = [gap for gap in self.found.gaps if (gap[0] or 0) * 1e6 <= request.until]
         return self.found
 
@@ -394,6 +402,13 @@ class _Names:
             for xid, change in changes.items()
             for table in change.deleted
         }
+        self.former_catalogs = {
+            file
+            for xid, change in changes.items()
+            if change.rewrites_catalog
+            for file in removers[xid].commit.removed
+        }
+        """Some catalogs' files are in no row of pg_class."""
         self.partitions: dict[Key, set[Key]] = defaultdict(set)
         for table, relation in catalog.relations.items():
             for parent in catalog.lineage(table)[1:] if relation.kind == "r" else ():
@@ -403,12 +418,12 @@ class _Names:
         """Some catalogs' files are in no row of pg_class, so their removal explains itself."""
         changes = self.changes.get(work.commit.xid)
         is_explained = changes is not None and changes.is_complete
-        files = {key[1:3] for key, _ in work.rows} if is_explained else work.files()
+        files = {key[:2] for key in work.rows} if is_explained else work.files()
         return any(map(self._is_unknown, files))
 
     def _is_unknown(self, file: Key) -> bool:
         is_catalog = file[1] < FIRST_USER_OID or file in self.catalog.catalog_files
-        return not is_catalog and file not in self.catalog.files
+        return not (is_catalog or file in self.former_catalogs or file in self.catalog.files)
 
     def describe(self, work: _Work) -> Listed:
         commit, catalog = work.commit, self.catalog
@@ -421,10 +436,8 @@ class _Names:
         for table in filter(self._is_wanted, changes.dropped):
             whole = [one for one in catalog.lineage(table) if one in changes.dropped]
             change_of(catalog.name(whole[-1])).dropped = True
-        converted = changes.new_files.keys() - changes.truncated - changes.created
-        for table, is_dropped in work.columns:
-            if (is_dropped or table in converted) and self._is_wanted(table):
-                change_of(catalog.name(catalog.lineage(table)[-1])).altered = True
+        for table in filter(self._is_wanted, _altered(work, changes)):
+            change_of(catalog.name(catalog.lineage(table)[-1])).altered = True
         truncated = changes.truncated
         for table in filter(self._is_wanted, truncated):
             newest = (table[0], max(changes.new_files[table]))
@@ -454,13 +467,12 @@ class _Names:
                 key=lambda one: (-one.rows, one.table),
             ),
             drops_database=bool(work.dropped_database),
-            is_whole=work.is_whole,
         )
 
     def _rows(self, work: _Work, changes: SchemaChanges) -> dict[str, Counter[int]]:
         """The count of each operation, by the name of the topmost table."""
         found: dict[str, Counter[int]] = defaultdict(Counter)
-        for (_, database, file, operation), rows in work.rows:
+        for (database, file, operation), rows in work.rows.items():
             table = (database, self.catalog.files.get((database, file), 0))
             is_copied = operation == INSERT and (database, file) in changes.rewritten
             is_scratch = table in changes.created and table in changes.deleted
@@ -478,6 +490,20 @@ class _Names:
 
     def _was_dropped(self, table: Key, commit: CommitRecord) -> bool:
         return self.dropped_at.get(table, inf) <= commit.position
+
+
+def _altered(work: _Work, changes: SchemaChanges) -> set[Key]:
+    """The tables that lost a column, or whose values were converted.
+
+    A later change of a column hides this one in pg_attribute. But ALTER TABLE fills the new file
+    row by row, while VACUUM FULL and CLUSTER write whole pages.
+    """
+    converted = changes.new_files.keys() - changes.truncated - changes.created
+    altered = {table for table, is_dropped in work.columns if is_dropped or table in converted}
+    for table in converted:
+        if any((table[0], file, INSERT) in work.rows for file in changes.new_files[table]):
+            altered.add(table)
+    return altered
 
 
 def _chosen(listed: list[Listed], request: _Request) -> list[Listed]:

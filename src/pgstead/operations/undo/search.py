@@ -177,11 +177,12 @@ def _warnings(found: Mapping[str, Any]) -> Iterator[str]:
             f" {word} {shown(at)}" for word, at in (("from", before), ("to", after)) if at
         )
         yield f"there is a gap in the WAL archive{span}: its transactions are not listed"
-    if partial_ids := [str(one["xid"]) for one in found["transactions"] if not one["is_whole"]]:
-        yield f"counts may be too low, since earlier WAL is missing, for {_ids(partial_ids)}"
-    if unnamed := [str(xid) for xid in sorted(found["unnamed"], reverse=True)]:
+    if partial_ids := sorted(found["partial"]):  # the oldest is the likeliest
+        yield f"earlier WAL is missing, so the list may lack changes by {_ids(partial_ids)}"
+    if unnamed := sorted(found["unnamed"], reverse=True):
         yield f"the WAL archive does not name all tables that were changed by {_ids(unnamed)}"
 
 
-def _ids(ids: Sequence[str]) -> str:
+def _ids(xids: Sequence[int]) -> str:
+    ids = [str(xid) for xid in xids]
     return f"transaction{'s' if ids[1:] else ''} {some(ids)}"
