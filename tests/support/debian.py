@@ -39,6 +39,19 @@ def programs(suite: str, packages: Mapping[str, str], folder: Path) -> dict[str,
     return {name: str(target / name) for name in packages.values()}
 
 
+def _loader(root: Path) -> list[str]:
+    """The words that run a program with the C library of unpacked packages."""
+    (libraries,) = root.glob("usr/lib/*-linux-gnu")
+    (loader,) = libraries.glob("ld-linux*")
+    return [str(loader), "--library-path", str(libraries)]
+
+
+def _wrap(wrapper: Path, root: Path, command: str) -> None:
+    wrapper.parent.mkdir(mode=0o755)
+    wrapper.write_text(f'#!/bin/sh\nexec {" ".join(_loader(root))} {command} "$@"\n')
+    wrapper.chmod(0o755)
+
+
 def pgbouncer(suite: str, folder: Path) -> Path:
     """That suite's PgBouncer with its security updates, laid out as by `pgstead doctor --fix`.
 
@@ -52,12 +65,7 @@ def pgbouncer(suite: str, folder: Path) -> Path:
     with _or_skipped(suite):
         for packages in (_unpacked(suite, (*needed, *more)), _unpacked(newest, ("pgbouncer",))):
             shutil.copytree(packages, root, symlinks=True, dirs_exist_ok=True)
-        (libraries,) = root.glob("usr/lib/*-linux-gnu")
-        (loader,) = libraries.glob("ld-linux*")
-        wrapper.parent.mkdir(mode=0o755)
-        words = f"{loader} --library-path {libraries} {root}/usr/sbin/pgbouncer"
-        wrapper.write_text(f'#!/bin/sh\nexec {words} "$@"\n')
-        wrapper.chmod(0o755)
+        _wrap(wrapper, root, f"{root}/usr/sbin/pgbouncer")
         _run([str(wrapper), "--version"], folder)
     return wrapper
 
@@ -67,12 +75,7 @@ def pgbackrest(suite: str, folder: Path) -> Path:
     root, wrapper = folder / "root", folder / "bin/pgbackrest"
     with _or_skipped(suite):
         shutil.copytree(_unpacked(suite, ("pgbackrest",), lacking=True), root, symlinks=True)
-        (libraries,) = root.glob("usr/lib/*-linux-gnu")
-        (loader,) = libraries.glob("ld-linux*")
-        wrapper.parent.mkdir(mode=0o755)
-        words = f"{loader} --library-path {libraries} --argv0 {wrapper} {root}/usr/bin/pgbackrest"
-        wrapper.write_text(f'#!/bin/sh\nexec {words} "$@"\n')
-        wrapper.chmod(0o755)
+        _wrap(wrapper, root, f"--argv0 {wrapper} {root}/usr/bin/pgbackrest")
         _run([str(wrapper), "version"], folder)
     return wrapper
 
@@ -82,9 +85,7 @@ def haproxy(suite: str) -> list[str]:
     needed = ("libc6", "libssl3t64", "libzstd1", "libpcre2-8-0", "libjemalloc2", "liblua5.4-0")
     with _or_skipped(suite):
         root = _unpacked(suite, ("haproxy", *needed))
-        (libraries,) = root.glob("usr/lib/*-linux-gnu")
-        (loader,) = libraries.glob("ld-linux*")
-        words = [str(loader), "--library-path", str(libraries), f"{root}/usr/sbin/haproxy"]
+        words = [*_loader(root), f"{root}/usr/sbin/haproxy"]
         _run([*words, "-v"], root)
         return words
 

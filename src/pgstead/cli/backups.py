@@ -463,10 +463,11 @@ def _span(seconds: float) -> str:
 def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
     """Show the data as it was; returns whether the user wants it restored."""
     from pgstead.operations.backups.preview import preview  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.restore_plan import TARGETS  # noqa: PLC0415
 
     if yes or not given:
         why = "--preview asks before it restores: leave out --yes" if yes else "say what to look at"
-        raise SpecError(why, hint="--to TIME, --to-point NAME, --before-transaction ID or --latest")
+        raise SpecError(why, hint=TARGETS)
 
     def look(planned: Restoring, uri: str) -> bool:
         _show_copy(planned, uri)
@@ -482,12 +483,10 @@ def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
 def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> tuple[Restored, ...]:
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415
+    from pgstead.operations.backups.restore_plan import TARGETS  # noqa: PLC0415
 
     if not given:
-        raise SpecError(
-            "say what to copy",
-            hint="--to TIME, --to-point NAME, --before-transaction ID or --latest",
-        )
+        raise SpecError("say what to copy", hint=TARGETS)
 
     def accept(planned: Restoring, new: Path) -> bool:
         err().print(

@@ -57,7 +57,14 @@ from pgstead.operations.backups.restore_outcome import (
     outcome,
     record_spared,
 )
-from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
+from pgstead.operations.backups.restore_plan import (
+    TARGETS,
+    Restoring,
+    Wanted,
+    flush,
+    make_plan,
+    options,
+)
 from pgstead.operations.backups.restore_source import (
     SOURCE_THEN,
     Source,
@@ -158,10 +165,7 @@ def restore(
             planned = None
         if planned is None or (wanted is not None and not planned.recovered):
             if wanted is None:
-                raise SpecError(
-                    "a restore target is required",
-                    hint="--to TIME, --to-point NAME, --before-transaction ID or --latest",
-                )
+                raise SpecError("a restore target is required", hint=TARGETS)
             refuse_following(session, "its data cannot be restored in place")
             refuse_followed(session, "a restore", "--preview and --as leave both sites as they are")
             planned = make_plan(session, wanted, planned)

@@ -44,6 +44,8 @@ from pgstead.operations.session import Session
 from pgstead.platforms.base import stamp
 from pgstead.spec.nearest import suggestion
 
+TARGETS = "--to TIME, --to-point NAME, --before-transaction ID or --latest"
+
 FLUSHED = 200.0
 """Unused, and kept for programs that import it: `flush` waits while archiving makes progress."""
 

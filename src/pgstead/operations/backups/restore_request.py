@@ -14,9 +14,7 @@ from pgstead.errors import NotReady, SpecError
 from pgstead.operations.backups import restore_elsewhere
 from pgstead.operations.backups.restore import Restored, restore
 from pgstead.operations.backups.restore_elsewhere import Talk
-from pgstead.operations.backups.restore_plan import Restoring, Wanted
-
-_TARGETS = "--to TIME, --to-point NAME, --before-transaction ID or --latest"
+from pgstead.operations.backups.restore_plan import TARGETS, Restoring, Wanted
 
 
 @dataclass(frozen=True)
@@ -39,7 +37,7 @@ class RestoreRequest:
             raise SpecError("give one of --to, --to-point, --before-transaction and --latest")
         if self.wanted.backup is not None and not self.has_target:
             raise SpecError(
-                "--backup says where to begin; also say how far to go", hint=f"add {_TARGETS}"
+                "--backup says where to begin; also say how far to go", hint=f"add {TARGETS}"
             )
 
     @property
@@ -49,7 +47,7 @@ class RestoreRequest:
 
     def require_target(self) -> None:
         if not self.has_target:
-            raise SpecError("a restore target is required", hint=_TARGETS)
+            raise SpecError("a restore target is required", hint=TARGETS)
 
     def for_machines(self, *, beside: bool = False) -> Wanted | None:
         """The goal for the stack's machines; None if `bring_back` has to create them first.
