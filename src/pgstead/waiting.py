@@ -70,7 +70,8 @@ def under_way() -> tuple[Wait, ...]:
         if outer is not one and outer.is_count and one.waited >= WORDS_AFTER:
             inner = ": ".join(filter(None, (one.what, one.reason)))
             reason = f"{outer.reason}; now waiting for {inner}"
-            threads[one.thread] = replace(outer, reason=reason, is_count=False)
+            both = replace(outer, reason=reason, is_count=False)
+            threads[one.thread] = both if outer.reason else one
     return tuple(one for one in threads.values() if one.what)
 
 
@@ -94,13 +95,11 @@ def counting[T](what: str, items: Collection[T]) -> Iterator[Iterator[T]]:
 
     def each(shown: Wait) -> Iterator[T]:
         for done, item in enumerate(items):
-            shown.reason = f"{done} of {len(items)} are done"
-            pause(0)
+            if len(items) > 1:
+                shown.reason = f"{done} of {len(items)} are done"
+                pause(0)
             yield item
 
-    if len(items) <= 1:
-        yield iter(items)
-        return
     with waiting_for(what, math.inf) as shown:
         shown.is_count = True
         yield each(shown)

@@ -208,6 +208,14 @@ def test_slow_questions_leave_time_to_see_work_that_gets_on() -> None:
     )
 
 
+def test_a_count_of_one_is_not_silent() -> None:
+    with counting("the only table", "a"):
+        assert "the only table" in [one.what for one in under_way()]
+        with waiting_for("its lock", 60) as inner:
+            inner.began -= 10
+            assert inner in under_way()
+
+
 def test_a_count_has_no_limit_and_shows_a_long_wait_inside_it() -> None:
     def shown() -> tuple[str, float]:
         (one,) = (one for one in under_way() if one.what == "the letters")
