@@ -185,6 +185,7 @@ def backup_server(
     parameters: Mapping[str, object] | None = None,
     programs: Path | None = None,
     backrest: Path | None = None,
+    segment_mb: int | None = None,
     **backup: Any,
 ) -> Iterator[BackupServer]:
     """A running server that archives. `folder` must be open to all users, as `open_folder` is.
@@ -196,6 +197,8 @@ def backup_server(
     server.install(**backup)
     server.folder("/run")
     _initialize(server)
+    if segment_mb:
+        server.pg("pg_resetwal", f"--wal-segsize={segment_mb}", server.data)
     settings = {
         **pgbackrest.ARCHIVING,
         "archive_command": server.resolved(pgbackrest.archive_command()),

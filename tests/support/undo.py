@@ -35,15 +35,14 @@ NEWEST = Path(sys.prefix) / "postgresql-18/bin"
 
 @contextmanager
 def undo_server(
-    *, newest: bool = False, parameters: Mapping[str, object] | None = None
+    *, newest: bool = False, parameters: Mapping[str, object] | None = None, **own: Any
 ) -> Iterator[BackupServer]:
     """With Debian's PostgreSQL, or the `newest`; it has a backup of its empty data."""
     if newest and not NEWEST.exists():
         pytest.skip("PostgreSQL 18 is not installed")
     with folder_in_memory() as folder:
-        own: dict[str, Any] = {}
         if newest:
-            own = {"programs": NEWEST, "backrest": debian.pgbackrest("sid", folder / "sid")}
+            own |= {"programs": NEWEST, "backrest": debian.pgbackrest("sid", folder / "sid")}
         with backup_server(folder, parameters=parameters, **own) as server:
             key, certificate = (server.folder("/etc/tls") / f"server.{e}" for e in ("key", "crt"))
             words = (

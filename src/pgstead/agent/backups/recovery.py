@@ -76,6 +76,7 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
     the present data: they are written to the WAL, and larger ones would pause its standbys.
     """
     major, buffers = data_version(copy.data), _buffers_for(server, copy)
+    two_segments = 2 * int(server.control(copy.data).get("Bytes per WAL segment", 0)) >> 20
     return {
         **(limits_of(server, server.data) or limits_of(server, copy.data)),
         "hot_standby": "off",
@@ -92,6 +93,9 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
         "shared_preload_libraries": ",".join(_preloaded(server, copy)),
         "shared_buffers": f"{buffers}MB",
         "maintenance_work_mem": f"{min(buffers // 2, 1024)}MB",  # for amcheck's Bloom filter
+        # PostgreSQL's defaults; it does not start unless both hold two segments.
+        "min_wal_size": f"{max(80, two_segments)}MB",
+        "max_wal_size": f"{max(1024, two_segments)}MB",
         "huge_pages": "off",
         "dynamic_shared_memory_type": "mmap",  # in the data folder, not in /dev/shm
         "autovacuum": "off",
