@@ -21,7 +21,7 @@ from quickstart import PGSTEAD, stack
 
 ROWS = 100_000
 
-_SESSIONS = "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgstead_import'"
+_SESSIONS = "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgstead_undo'"
 
 _WRONG = "SELECT count(*) FROM pgbench_accounts WHERE abalance <> 0"
 

@@ -16,9 +16,10 @@ import psycopg
 import pytest
 
 from pgstead.clusters.imports.sides import ServerError
-from pgstead.clusters.undo import creation, databases, locks, repair, tables
+from pgstead.clusters.undo import creation, databases, locks, repair, scans, tables
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange
+from pgstead.clusters.undo.reversal import Reversal
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.reach import work
 from pgstead.waiting import under_way, wait
@@ -70,8 +71,8 @@ def after(
 ) -> None:
     original = getattr(owner, name)
 
-    def both(*arguments: Any) -> Any:
-        result = original(*arguments)
+    def both(*arguments: Any, **named: Any) -> Any:
+        result = original(*arguments, **named)
         action()
         return result
 
@@ -89,6 +90,12 @@ CREATE TRIGGER fire AFTER UPDATE ON seats FOR EACH ROW EXECUTE FUNCTION fire();
 CREATE RULE fire AS ON UPDATE TO seats DO ALSO INSERT INTO fired VALUES ('rule');
 ALTER TABLE seats ENABLE ALWAYS TRIGGER fire, ENABLE REPLICA RULE fire"""
 
+# O follows the table's OID if the message has the whole former row.
+DELETIONS = """
+SELECT array_agg(chr(get_byte(data, 5))) FROM pg_logical_slot_peek_binary_changes('events',
+  NULL, NULL, 'proto_version', '1', 'publication_names', 'events')
+WHERE chr(get_byte(data, 0)) = 'D'"""
+
 
 def test_only_the_writers_of_its_rows_wait_and_never_for_long(
     server: BackupServer, monkeypatch: pytest.MonkeyPatch
@@ -99,6 +106,7 @@ def test_only_the_writers_of_its_rows_wait_and_never_for_long(
         server, "UPDATE seats SET place = -place WHERE id < 10", "INSERT INTO events VALUES (1)"
     )
     run(server, "UPDATE seats SET place = 50 WHERE id = 5")
+    server.sql("SELECT pg_create_logical_replication_slot('events', 'pgoutput')")
 
     def is_unchanged() -> bool:
         return bool(server.sql("SELECT count(*) = 8 FROM seats WHERE place < 0"))
@@ -109,7 +117,7 @@ def test_only_the_writers_of_its_rows_wait_and_never_for_long(
             open_transaction(server, "SELECT FROM seats WHERE id = 9 FOR SHARE") as holder,
         ):
             patch.setattr(found.copy.leader.patience, "locks", 0)
-            with pytest.raises(NotReady, match=rf"a lock of process {holder} \(role postgres\)"):
+            with pytest.raises(NotReady, match=rf"a lock of process {holder} .*, idle in tr"):
                 found.apply(overwrite=False)
         assert is_unchanged()
 
@@ -141,6 +149,42 @@ def test_only_the_writers_of_its_rows_wait_and_never_for_long(
     others = server.sql("SELECT count(*) FROM events")
     assert server.sql("SELECT array_agg(what) FROM fired") == ["trigger"] * (1 + others)
     assert schema(server, "postgres") == definitions
+    assert server.sql(DELETIONS) == ["O"]
+    server.sql("SELECT pg_drop_replication_slot('events')")
+
+
+def test_what_is_written_while_it_compares_is_kept(
+    server: BackupServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(
+        server,
+        "CREATE TABLE goods (id int PRIMARY KEY, price int, visits int DEFAULT 0)",
+        "CREATE TABLE carts (good int REFERENCES goods); CREATE TABLE tags AS SELECT 'a' AS tag",
+        "INSERT INTO goods SELECT n, n FROM generate_series(1, 6) n",
+    )
+    mistake = run(
+        server,
+        "UPDATE goods SET price = 0; DELETE FROM goods WHERE id = 5; UPDATE tags SET tag = 'b'",
+        "INSERT INTO goods VALUES (7, 7), (8, 8)",
+    )
+    meanwhile = (
+        "UPDATE goods SET visits = 1 WHERE id IN (1, 7); UPDATE goods SET price = -1 WHERE id = 2",
+        "DELETE FROM goods WHERE id = 3; INSERT INTO goods VALUES (5, 50)",
+        "UPDATE tags SET tag = 'c'",
+    )
+
+    def refer() -> None:
+        at_once(server, "INSERT INTO carts VALUES (4)")
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            at_once(server, "INSERT INTO carts VALUES (8)")
+
+    with reversal_of(server, mistake) as found:
+        after(monkeypatch, Reversal, "_compare", lambda: at_once(server, *meanwhile))
+        after(monkeypatch, repair, "summary", refer)
+        (goods, tags), _ = found.apply(overwrite=False)
+    rows = server.sql("SELECT string_agg(goods::text, '' ORDER BY id) FROM goods")
+    assert (rows, server.sql("TABLE tags")) == ("(1,1,1)(2,-1,0)(4,4,0)(5,50,0)(6,6,0)(7,7,1)", "c")
+    assert (goods.written, sum(goods.conflicts.values()), tags.written) == (4, 4, 0)
 
 
 def test_a_suspended_command_loses_its_locks(
@@ -225,12 +269,12 @@ def test_large_tables_are_not_read_while_live_ones_are_locked(
 ) -> None:
     run(server, SHOP)
     definitions = schema(server, "postgres"), server.sql(ENFORCEMENT)
-    monkeypatch.setattr(creation, "SMALL", 0)
+    monkeypatch.setattr(scans, "SMALL", 0)
     with old_copy(server, position(server)) as copy, sessions(copy, "postgres") as both:
-        scans: list[dict[str, int]] = []
+        counts: list[dict[str, int]] = []
 
         def count_scans() -> None:
-            scans.append(json.loads(both.live.value(f"SELECT coalesce(({SCANS})::text, '{{}}')")))
+            counts.append(json.loads(both.live.value(f"SELECT coalesce(({SCANS})::text, '{{}}')")))
 
         def others_go_on() -> None:
             at_once(server, "LOCK buyers, regions, sales, reviews IN ROW EXCLUSIVE MODE")
@@ -241,7 +285,7 @@ def test_large_tables_are_not_read_while_live_ones_are_locked(
         for table in ("buyers", "reviews", "sales", "early", "late", "odd"):
             server.sql(f"DROP TABLE {table} CASCADE")
             assert "must wait" not in str(both.apply(both.plan(table)).notes)
-            ahead, locked = scans[-2:]
+            ahead, locked = counts[-2:]
             assert {name for name in locked if locked[name] != ahead.get(name)} <= {"other"}, table
             assert (schema(server, "postgres"), server.sql(ENFORCEMENT)) == definitions, table
             invalid = "SELECT count(*) FROM pg_constraint WHERE NOT convalidated"

@@ -9,8 +9,10 @@ from typing import Any
 import psycopg
 import pytest
 
+from pgstead.clusters.undo import reversal
 from pgstead.clusters.undo.repair import RowChange
 from pgstead.clusters.undo.reversal import Inexact
+from pgstead.errors import Refused
 from pgstead.waiting import wait
 from support import lived_in
 from support.backup_server import BackupServer
@@ -220,6 +222,32 @@ def test_what_cannot_be_exact_is_refused(
     with pytest.raises(Inexact, match=reason):
         undo(server, xid)
     assert rows(server, "first") == before
+
+
+@FULL
+def test_tables_in_a_tablespace_come_back_unless_room_or_locks_are_short(
+    server: BackupServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.sql(f"CREATE TABLESPACE apart LOCATION '{server.folder('/apart')}'")
+    run(server, *(f"CREATE TABLE {name} TABLESPACE apart AS SELECT 1 AS n" for name in "xy"))
+    mistake = run(server, "UPDATE x SET n = 0", "DROP TABLE y")
+    reasons = {"_ROOM_FACTOR": "on the leader's disk", "_LOCKS_OF_A_TABLE": "max_locks_per_trans"}
+    for name, reason in reasons.items():
+        with monkeypatch.context() as patch:
+            patch.setattr(reversal, name, 1 << 40)
+            with pytest.raises(Refused, match=reason):
+                undo(server, mistake)
+    undo(server, mistake)
+    assert rows(server, "x") == rows(server, "y") == [(1,)]
+    assert server.sql("SELECT tablespace FROM pg_tables WHERE tablename = 'y'") == "apart"
+
+
+@FULL
+def test_a_copy_starts_with_large_wal_segments() -> None:
+    with undo_server(parameters={"min_wal_size": "128MB"}, segment_mb=64) as server:
+        run(server, "CREATE TABLE t AS SELECT 1 AS n")
+        undo(server, run(server, "DELETE FROM t"))
+        assert rows(server, "t") == [(1,)]
 
 
 AWKWARD = """

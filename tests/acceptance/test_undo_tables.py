@@ -10,7 +10,7 @@ import pytest
 
 from pgstead.agent.backups.held_commit import HELD
 from pgstead.agent.common.sql import quote_ident
-from pgstead.clusters.undo import creation, table_rows, tables
+from pgstead.clusters.undo import scans, table_rows, tables
 from pgstead.errors import NotReady, Refused
 from support import lived_in, undo
 from support.backup_server import BackupServer
@@ -108,11 +108,11 @@ def unchanged(server: BackupServer, database: str) -> Iterator[None]:
 
 
 @pytest.mark.guards_data
-@pytest.mark.parametrize("small", [0, pytest.param(creation.SMALL, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("small", [0, pytest.param(scans.SMALL, marks=pytest.mark.exhaustive)])
 def test_each_table_of_a_lived_in_database_comes_back(
     server: BackupServer, monkeypatch: pytest.MonkeyPatch, small: int
 ) -> None:
-    monkeypatch.setattr(creation, "SMALL", small)
+    monkeypatch.setattr(scans, "SMALL", small)
     plans = {}
     with undo.old_copy(server, undo.position(server)) as copy:
         for database in (DATABASE, ODD):
@@ -219,8 +219,7 @@ def rows_without_a_match_change_nothing(
         writer.execute("UPDATE sales SET id = id WHERE id = 1")
         with pytest.raises(NotReady, match=f"a lock of process {writer.info.backend_pid}"):
             both.apply(plan)
-    repair = tables.Repair(lambda: both.live.rows("DELETE FROM public.sales WHERE good < 0"), ())
-    both.apply(plan, repair=repair)
+    both.apply(plan, repair=lambda _: both.live.rows("DELETE FROM public.sales WHERE good < 0"))
 
 
 def inheritance_comes_back(server: BackupServer, both: Sessions) -> None:

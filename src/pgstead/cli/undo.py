@@ -29,6 +29,8 @@ _SINCE, _LIMIT = "2h", 20
 
 _VALUE_WIDTH, _SHOWN_COLUMNS = 30, 5
 
+_MANY_ROWS = 10_000
+
 
 def undo(
     words: Annotated[
@@ -205,6 +207,8 @@ def _plan_lines(plan: Undone) -> Iterator[str]:
             yield f"  its triggers do not fire: {some(repair.triggers)}"
     if any(repair.triggers for repair in plan.rows):
         yield "Rows that triggers wrote in that transaction are taken back with it."
+    if sum(repair.written for repair in plan.rows) >= _MANY_ROWS:
+        yield "Writers of these rows wait while they are set back, as for one large UPDATE."
     yield from (f"Note: {note}" for note in plan.notes)
 
 

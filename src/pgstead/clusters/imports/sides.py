@@ -143,7 +143,7 @@ class Database:
 class Side:
     """A server, by libpq's parameters. `home` is a database there that is never closed.
 
-    Unless it `confirms`, commits wait for no standby.
+    Unless it `confirms`, commits wait for no standby. Its sessions have the name `application`.
     """
 
     title: str
@@ -151,6 +151,7 @@ class Side:
     home: str = ""
     patience: Patience = field(default_factory=Patience)
     confirms: bool = True
+    application: str = NAME
 
     @contextmanager
     def database(self, name: str, **more: str) -> Iterator[Database]:
@@ -162,7 +163,7 @@ class Side:
             **_PATIENCE,
             **self.parameters,
             "dbname": name,
-            "application_name": NAME,
+            "application_name": self.application,
             "options": f"{self.parameters.get('options', '')} {own}",
             "client_encoding": "UTF8",
             **more,

@@ -2,39 +2,38 @@
 
 PostgreSQL builds an index, refreshes a view and analyzes a table as the owner. But it computes
 other expressions of a statement as the session's user, so such a statement runs through `owners`.
-
-A foreign key and an attachment lock live tables until the commit, and read all rows meanwhile. So a
-large table is read before that instead, and its keys are validated after the commit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, replace
 
 from pgstead.agent.common.sql import quote_ident
-from pgstead.agent.common.units import counted, format_size, some
-from pgstead.agent.postgres.role_code import CALLS
+from pgstead.agent.common.units import counted, some
 from pgstead.clusters.imports import owners, reactions
 from pgstead.clusters.imports.sides import Database, ServerError, literal
-from pgstead.clusters.undo import switches
-from pgstead.clusters.undo.definitions import Definition, Phase
+from pgstead.clusters.undo import scans, switches
+from pgstead.clusters.undo.definitions import Definition
 from pgstead.clusters.undo.dependencies import (
     OTHER_NAME,
     PG_CLASS,
     PG_NAMESPACE,
     PG_PROC,
     PG_TYPE,
-    Choice,
 )
 from pgstead.clusters.undo.foreign_keys import ForeignKey, keys_of
+from pgstead.clusters.undo.scans import (
+    WITH_INDEX,
+    LateKey,
+    foreign_code,
+    not_valid,
+    validation,
+    with_partitions,
+)
 from pgstead.errors import Interrupted, PgsteadError, Refused
 from pgstead.reach.work import LONGEST
 from pgstead.waiting import waiting_for
-
-SMALL = 32 << 20
-"""The bytes of a table that PostgreSQL checks in a fraction of a second."""
 
 _KEY_VIOLATION = "23503"
 
@@ -47,8 +46,6 @@ _OWNED = {
     *("TEXT SEARCH DICTIONARY", "TEXT SEARCH CONFIGURATION", "EVENT TRIGGER"),
     *("FOREIGN DATA WRAPPER", "SERVER"),
 }
-
-_WITH_INDEX = ("INDEX", "CONSTRAINT")
 
 _PRIVILEGES = {
     PG_CLASS: ("TABLE", "relacl, relowner FROM pg_class", "regclass", "r"),
@@ -75,11 +72,6 @@ SELECT count(*) FROM pg_depend d JOIN pg_shdepend s USING (classid, objid)
 WHERE (d.refclassid, d.refobjid) = ('pg_namespace'::regclass, {schema}::regnamespace)
   AND s.deptype = 'o' AND s.refobjid = {role}::regrole"""
 
-_WITH_PARTITIONS = """
-SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'p') AND oid IN (
-  SELECT unnest(id || ARRAY(SELECT relid FROM pg_partition_tree(id)))
-  FROM unnest({tables}::text[]) AS name, to_regclass(name) AS id)"""
-
 # Attaching reads the default partition, and validates the parent's foreign keys.
 _AROUND_PARTITION = """
 WITH above AS (SELECT {parent}::regclass AS id UNION SELECT pg_partition_ancestors({parent}))
@@ -88,48 +80,6 @@ UNION SELECT partdefid::regclass::text, true FROM pg_partitioned_table
 WHERE partrelid = {parent}::regclass AND partdefid <> 0
 UNION SELECT confrelid::regclass::text, true FROM pg_constraint
 WHERE conrelid = {parent}::regclass AND contype = 'f'"""
-
-_PLANNED_CODE = f"""SET jit = off; WITH {CALLS}
-SELECT name FROM calls JOIN pg_class c ON c.oid = relation
-WHERE kind IN ('index', 'statistics', 'partition') AND c.oid::regclass::text = ANY ({{tables}})
-  AND NOT pg_has_role(relowner, {{role}}, 'USAGE') AND NOT pg_has_role(role, {{role}}, 'USAGE')
-ORDER BY 1"""
-
-_LEAVES = """
-SELECT oid::regclass::text, pg_relation_size(oid) FROM pg_class
-WHERE oid = ANY ({tables}::regclass[]) AND relkind = 'r' ORDER BY 1"""
-
-_DEFAULT_PARTITION = """
-SELECT partdefid::regclass::text FROM pg_partitioned_table
-WHERE partrelid = {parent}::regclass AND partdefid <> 0"""
-
-_ANCESTORS = """
-SELECT relid::text, relid::oid, partstrat = 'h'
-FROM pg_partition_ancestors({table}) LEFT JOIN pg_partitioned_table ON partrelid = relid"""
-
-_INDEXES = "SELECT indexrelid::regclass::text FROM pg_index WHERE indrelid = {table}::regclass"
-
-
-@dataclass(frozen=True, slots=True)
-class LateKey:
-    """A `key` that a `table` or partition gets as NOT VALID, with that `definition`."""
-
-    definition: Definition
-    key: ForeignKey
-    table: str
-
-    def __str__(self) -> str:
-        return f"foreign key {self.key.name} of {self.table}"
-
-    @property
-    def addition(self) -> str:
-        added = f"{self.key.name} {self.key.clause} NOT VALID"
-        return f"ALTER TABLE ONLY {self.table} ADD CONSTRAINT {added}"
-
-    def marking(self, *, valid: bool) -> str:
-        own = f"({literal(self.table)}::regclass, {literal(self.key.name)})"
-        chosen = f"(conrelid, quote_ident(conname)) = {own}"
-        return f"UPDATE pg_constraint SET convalidated = {valid} WHERE {chosen}"
 
 
 @contextmanager
@@ -153,91 +103,6 @@ def refusing(what: object) -> Iterator[None]:
         raise Refused(f"{what} cannot be brought back: {error.message}", hint=OTHER_NAME) from None
 
 
-def without_unsafe_validation(
-    old: Database, live: Database, definition: Definition, notes: list[str]
-) -> Definition:
-    """A foreign key is NOT VALID if checking it would give another role its owner's rights."""
-    key, owner = definition.key, definition.entry.owner
-    if key is None:
-        return definition
-    for database in (old, live):
-        if code := _foreign_code(database, _with_partitions(database, [key.referenced]), owner):
-            notes.append(
-                f"{definition.subject} comes back as NOT VALID, since validating it would run"
-                f" {some(code)} with the rights of {owner}. If you trust that code, run"
-                f" `{_validation(key, key.table)}`"
-            )
-            entry = replace(definition.entry, statements=_not_valid(definition))
-            return replace(definition, entry=entry, key=None)
-    return definition
-
-
-def with_bound(old: Database, choice: Choice, definition: Definition) -> Definition:
-    """Printing a bound computes the partition keys. That of a hash has its parent's OID."""
-    if not definition.joins_live_parent:
-        return definition
-    table = definition.table
-    above = old.rows(_ANCESTORS.format(table=literal(table)))
-    is_stale = any(hashes and (PG_CLASS, oid) not in choice.live for _, oid, hashes in above)
-    if is_stale or _foreign_code(old, [name for name, _, _ in above], definition.entry.owner):
-        return definition
-    asked = f"SELECT pg_get_partition_constraintdef({literal(table)}::regclass)"
-    with old.transaction(), reactions.unseen(old):
-        return replace(definition, bound=owners.rows(old, table, asked)[0][0])
-
-
-def _with_partitions(database: Database, tables: Collection[str]) -> list[str]:
-    return database.column(_WITH_PARTITIONS.format(tables=literal(list(tables))))
-
-
-def _foreign_code(database: Database, tables: list[str], owner: str) -> list[str]:
-    """What planning a query of these tables runs, of roles that lack the owner's rights."""
-    others = database.value(
-        f"SELECT count(*) FROM pg_class WHERE oid = ANY ({literal(tables)}::regclass[])"
-        f" AND NOT pg_has_role(relowner, {literal(owner)}, 'USAGE')"
-    )
-    asked = _PLANNED_CODE.format(tables=literal(tables), role=literal(owner))
-    return database.column(asked) if others else []
-
-
-def _not_valid(definition: Definition) -> str:
-    return definition.entry.statements.rstrip(";\n") + " NOT VALID"
-
-
-def _validation(key: ForeignKey, table: str) -> str:
-    return f"ALTER TABLE {table} VALIDATE CONSTRAINT {key.name}"
-
-
-def _sizes(database: Database, tables: Collection[str]) -> dict[str, int]:
-    """The bytes of each that has rows of its own."""
-    return dict(database.rows(_LEAVES.format(tables=literal(list(tables)))))
-
-
-def long_locks(
-    old: Database, live: Database, choice: Choice, definitions: Sequence[Definition]
-) -> Iterator[str]:
-    """Notes on the large tables that PostgreSQL can read only while it keeps live ones locked."""
-    graph = choice.graph
-    for one in (one for one in definitions if one.phase is Phase.ON_LIVE_TABLES):
-        readings = []
-        if one.parent:
-            if default := live.value(_DEFAULT_PARTITION.format(parent=literal(one.parent))):
-                readings.append((live, default, "checks that none of its rows belongs into it"))
-            indexes = _INDEXES.format(table=literal(one.parent))
-            if new := sorted(set(live.column(indexes)) - set(old.column(indexes))):
-                readings.append((old, one.table, f"builds its part of {some(new)}"))
-        elif one.entry.kind in _WITH_INDEX:
-            holders = filter(graph.is_table, graph.holders[graph.whole(one.entry.address)])
-            readings += ((live, graph.objects[table].name, "builds it") for table in holders)
-        for database, table, work in readings:
-            size = sum(_sizes(database, _with_partitions(database, [table])).values())
-            if size > SMALL:
-                yield (
-                    f"for {one.subject}, applications must wait for {one.parent or table} while"
-                    f" PostgreSQL reads {table} ({format_size(size)}) and {work}"
-                )
-
-
 def validate_keys(live: Database, keys: Sequence[LateKey]) -> list[str]:
     """Call this after the commit; it holds up no writer. Gives a warning for each that fails."""
     warnings = []
@@ -252,10 +117,10 @@ def validate_keys(live: Database, keys: Sequence[LateKey]) -> list[str]:
         except PgsteadError as error:
             warnings.append(
                 f"{late} holds for new rows, but is NOT VALID ({error.message}); correct that, and"
-                f" run `{_validation(late.key, late.table)}`"
+                f" run `{validation(late.key, late.table)}`"
             )
         except KeyboardInterrupt:
-            left = "; ".join(_validation(one.key, one.table) for one in keys[at:])
+            left = "; ".join(validation(one.key, one.table) for one in keys[at:])
             raise Interrupted(
                 "everything is back, but not all foreign keys were validated", hint=f"run `{left}`"
             ) from None
@@ -282,8 +147,8 @@ class Creator:
         for definition in (*self.attachments, *(one for one in definitions if one.key)):
             key = definition.key
             table = key.table if key else definition.table
-            leaves = _sizes(live, self._family(table))
-            if sum(leaves.values()) <= SMALL:
+            leaves = scans.sizes(live, self._family(table))
+            if sum(leaves.values()) <= scans.SMALL:
                 continue
             keys = [key] if key else keys_of(live, definition.parent)
             with refusing(definition.subject), waiting_for(f"{table} to be checked", LONGEST):
@@ -310,8 +175,8 @@ class Creator:
                 raise
 
     def validate(self, definition: Definition, key: ForeignKey, table: str) -> None:
-        tables = _with_partitions(self.live, [table, key.referenced])
-        self._read_as_owner(definition, tables, _validation(key, table))
+        tables = with_partitions(self.live, [table, key.referenced])
+        self._read_as_owner(definition, tables, validation(key, table))
 
     def run_with_path(self, role: str, statement: str) -> None:
         """For a statement that becomes that role by itself: its functions find what they call."""
@@ -323,9 +188,9 @@ class Creator:
 
     def _family(self, table: str) -> list[str]:
         """With its partitions, also those that are yet to be attached."""
-        tables = _with_partitions(self.live, [table])
+        tables = with_partitions(self.live, [table])
         coming = [one.table for one in self.attachments if one.parent in tables]
-        return sorted({*tables, *_with_partitions(self.live, coming)})
+        return sorted({*tables, *with_partitions(self.live, coming)})
 
     def _refuse_violations(self, definition: Definition, key: ForeignKey, table: str) -> None:
         live, tables, referenced = self.live, self._family(table), self._family(key.referenced)
@@ -372,9 +237,9 @@ class Creator:
 
     def _add_key(self, definition: Definition, key: ForeignKey) -> None:
         if key.is_partitioned:  # before PostgreSQL 18, it cannot be NOT VALID
-            self._adopt_keys(definition, _with_partitions(self.live, [key.table, key.referenced]))
+            self._adopt_keys(definition, with_partitions(self.live, [key.table, key.referenced]))
             return
-        self.live.rows(_not_valid(definition))
+        self.live.rows(not_valid(definition))
         if definition.entry.number not in self.late:
             self.validate(definition, key, key.table)
 
@@ -386,11 +251,11 @@ class Creator:
 
     def _around(self, definition: Definition) -> list[str]:
         """The tables that an attachment looks at."""
-        tables = _with_partitions(self.live, [definition.table])
+        tables = with_partitions(self.live, [definition.table])
         if definition.parent:
             around = self.live.rows(_AROUND_PARTITION.format(parent=literal(definition.parent)))
             tables += [name for name, is_read in around if not is_read]
-            tables += _with_partitions(self.live, [name for name, is_read in around if is_read])
+            tables += with_partitions(self.live, [name for name, is_read in around if is_read])
         return tables
 
     def _adopt_keys(self, definition: Definition, tables: list[str]) -> None:
@@ -404,7 +269,7 @@ class Creator:
 
     def _refuse_foreign_code(self, definition: Definition, tables: list[str]) -> None:
         owner = definition.entry.owner
-        if code := _foreign_code(self.live, tables, owner):
+        if code := foreign_code(self.live, tables, owner):
             raise Refused(
                 f"{definition.subject} cannot be brought back: that would run {some(code)} with"
                 f" the rights of {owner}",
@@ -429,7 +294,7 @@ class Creator:
         """Let an owner create this object, and no other, in a schema where it otherwise may not."""
         live, entry = self.live, definition.entry
         owner, schema, is_owned = entry.owner, entry.schema, entry.kind in _OWNED
-        creates = is_owned or entry.kind in _WITH_INDEX or definition.parent
+        creates = is_owned or entry.kind in WITH_INDEX or definition.parent
         privileges = literal(["USAGE", "CREATE"] if creates else ["USAGE"])
         asked = _LACKING.format(privileges=privileges, role=literal(owner), schema=literal(schema))
         if not schema or not (lacking := live.value(asked)):

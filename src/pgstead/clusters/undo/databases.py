@@ -31,7 +31,7 @@ from pgstead.clusters.imports import (
     reactions,
     settings,
 )
-from pgstead.clusters.imports.sides import NAME, READING, Database, ServerError, literal
+from pgstead.clusters.imports.sides import READING, Database, ServerError, literal
 from pgstead.clusters.undo import role_functions
 from pgstead.clusters.undo.disks import check_room
 from pgstead.clusters.undo.old_copy import UNSEEN, OldCopy
@@ -393,7 +393,7 @@ class _Restore:
             "sockets": here.folder,
             "data": f"{here.folder}/dump",
             "source": source,
-            "target": conninfo(**target, application_name=NAME),
+            "target": conninfo(**target, application_name=copy.leader.application),
             "major": self.new.major,
             "encoding": self.old.encoding,
             "tablespaces": self.keeps_tablespaces,

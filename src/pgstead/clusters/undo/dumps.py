@@ -6,8 +6,9 @@ The format is in PostgreSQL's pg_backup_archiver.c (`ReadHead`, `ReadToc`).
 from __future__ import annotations
 
 import io
-from collections.abc import Collection
-from dataclasses import dataclass
+import re
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, replace
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.clusters.imports.sides import Database
@@ -16,6 +17,14 @@ from pgstead.errors import Refused
 
 _OLDEST, _WITH_ALGORITHM, _NEWEST = (1, 14), (1, 15), (1, 16)
 _POST_DATA = 4
+
+_FIRST_WITH_TABLE_ATTACH = 14
+
+_ATTACHING = """
+SELECT inhrelid,
+  format('ALTER TABLE ONLY %s ATTACH PARTITION %s ', inhparent::regclass, inhrelid::regclass)
+FROM pg_inherits JOIN pg_class ON oid = inhrelid
+WHERE relispartition AND relkind IN ('r', 'p', 'f')"""
 
 _RELATIONS = """
 SELECT c.oid, nspname::text, relname::text FROM pg_class c
@@ -50,7 +59,22 @@ def entries(copy: OldCopy, old: Database, relations: Collection[int]) -> list[En
     wanted = {name for oid, name in names.items() if oid in relations}
     left_out = (f"--exclude-table={one}" for one in _patterns(set(names.values()), wanted))
     options = ("--format=custom", "--schema-only", "--no-subscriptions", "--encoding=UTF8")
-    return _Archive(copy.output(old, "pg_dump", *options, *left_out)).entries()
+    found = _Archive(copy.output(old, "pg_dump", *options, *left_out)).entries()
+    return found if old.major >= _FIRST_WITH_TABLE_ATTACH else list(_attached_apart(old, found))
+
+
+def _attached_apart(old: Database, found: list[Entry]) -> Iterator[Entry]:
+    """An older pg_dump attaches a partition in the entry that creates it."""
+    attaching = dict(old.rows(_ATTACHING))
+    for entry in found:
+        if entry.kind not in ("TABLE", "FOREIGN TABLE") or entry.address[1] not in attaching:
+            yield entry
+            continue
+        text, begin = entry.statements, re.escape(attaching[entry.address[1]])
+        *_, attach = re.finditer(f"{begin}(?:[^';]|'[^']*')*;\n", text)
+        yield replace(entry, statements=text[: attach.start()] + text[attach.end() :])
+        addition = replace(entry, address=(0, 0), number=-entry.number, follows=(entry.number,))
+        yield replace(addition, kind="TABLE ATTACH", statements=attach[0])
 
 
 def _patterns(names: set[str], wanted: set[str]) -> list[str]:

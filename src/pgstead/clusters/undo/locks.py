@@ -6,6 +6,7 @@ only briefly. Then it gives all of them back, and tries again once the holder ha
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,15 @@ from pgstead.agent.common.units import some
 from pgstead.clusters.imports.sides import Database, ServerError, Side, literal
 from pgstead.errors import NotReady
 from pgstead.waiting import wait
+
+_log = logging.getLogger(__name__)
+
+type BeforeRows = Callable[[Sequence[str]], None]
+"""Work calls this with the tables whose rows it is about to lock.
+
+Applications that write several rows in one transaction can deadlock with every attempt to lock many
+rows. After two deadlocks, this therefore locks the tables against all writers.
+"""
 
 _TIMEOUTS = (0.5, 0.5, 0.5, 1, 1, 2, 2, 3, 3, 5)
 """Seconds that each attempt waits for a lock. They grow, since a busy table is never free."""
@@ -46,33 +56,43 @@ SELECT pg_blocking_pids(pid) FROM pg_stat_activity WHERE pid = {pid} AND wait_ev
 _HOLDERS = """
 WITH locks AS (SELECT *, (locktype, database, relation, transactionid)::text AS tag FROM pg_locks)
 SELECT DISTINCT virtualtransaction, CASE WHEN pid IS NULL THEN 'a prepared transaction'
-  ELSE format('process %s (%s)', pid, coalesce('role ' || usesysid::regrole, backend_type)) END
+  ELSE format('process %s (%s)', pid, coalesce('role ' || usesysid::regrole || ', ' || state,
+    backend_type)) END
 FROM locks LEFT JOIN pg_stat_activity USING (pid)
 WHERE coalesce(pid, 0) = ANY ({blockers}::int[])
   AND (pid IS NOT NULL OR tag IN (SELECT tag FROM locks WHERE pid = {pid} AND NOT granted))"""
 
-_ARE_OVER = "SELECT NOT EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = ANY ({}::text[]))"
+# Earlier work of the transaction may keep a table from being altered, even by the holder.
+_ARE_OVER = """
+SELECT NOT EXISTS (SELECT FROM pg_locks WHERE virtualtransaction = ANY ({}::text[]))
+  OR EXISTS (SELECT FROM pg_locks
+    WHERE CASE WHEN NOT granted THEN pg_backend_pid() = ANY (pg_blocking_pids(pid)) END
+      AND locktype = 'relation')"""
 
 
-def giving_way[T](
-    leader: Side, live: Database, work: Callable[[], T], tables: Sequence[str] = ()
-) -> T:
+def giving_way[T](leader: Side, live: Database, work: Callable[[BeforeRows], T]) -> T:
     """Do the work within a transaction of `live`, which is to commit soon afterwards.
 
-    Applications that write several rows in one transaction can deadlock with every attempt to lock
-    many rows. The undo then locks its `tables` against all writers instead.
     Raises `NotReady` if it does not get its locks.
     """
     failures: list[str | None] = []
-    order = list(tables)
+    contended: list[str] = []
+
+    def before_rows(tables: Sequence[str]) -> None:
+        """A table that cannot be locked comes first next time, as it does for the application."""
+        if failures.count(_DEADLOCK) >= _MOST_DEADLOCKS:
+            _log.warning("the undo keeps deadlocking, so all writers of %s wait now", some(tables))
+            for table in dict.fromkeys((*contended, *tables)):
+                contended.insert(0, table)
+                live.rows(f"LOCK ONLY {table} IN EXCLUSIVE MODE")
+                del contended[0]
+
     with leader.database("postgres") as server:
         for timeout in _TIMEOUTS:
             try:
                 with _holders(server, live.pid) as holders, live.transaction():
                     live.rows(_SETTINGS.format(timeout=timeout, silence=_SILENCE))
-                    if failures.count(_DEADLOCK) >= _MOST_DEADLOCKS:
-                        _lock_tables(live, order)
-                    return work()
+                    return work(before_rows)
             except ServerError as error:
                 failures.append(error.code)
                 is_race = error.code in _TAKEN and sum(map(failures.count, _TAKEN)) <= _MOST_TAKEN
@@ -90,17 +110,6 @@ def giving_way[T](
         f"other transactions held locks that are needed, in each of {len(_TIMEOUTS)} attempts",
         hint="nothing was changed; pause the jobs that use these tables, and run it again",
     )
-
-
-def _lock_tables(live: Database, order: list[str]) -> None:
-    """One that cannot be locked comes first next time, as it does for the application."""
-    for table in tuple(order):
-        try:
-            live.rows(f"LOCK ONLY {table} IN EXCLUSIVE MODE")
-        except ServerError:
-            order.remove(table)
-            order.insert(0, table)
-            raise
 
 
 @contextmanager

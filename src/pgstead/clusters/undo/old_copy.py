@@ -15,12 +15,14 @@ from pgstead.agent.backups.held_commit import HELD
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.postgres.pgoptions import pgoptions
-from pgstead.clusters.imports.sides import NAME, Database, ServerError, Side, literal
+from pgstead.clusters.imports.sides import Database, ServerError, Side, literal
 from pgstead.errors import NotReady
 from pgstead.platforms.base import Platform
 from pgstead.reach import work
 
 COPY, LEADER = "the copy", "the leader"
+
+APPLICATION = "pgstead_undo"
 
 UNSEEN = "-c session_replication_role=replica -c session_preload_libraries="
 """Options of a session that fires no login trigger, and loads no library of a database's."""
@@ -87,7 +89,7 @@ class OldCopy:
 
         def progress() -> Iterator[Amount]:
             yield from shown()
-            own = f" AND application_name = '{NAME}'"
+            own = f" AND application_name = '{self.leader.application}'"
             for side, asked in ((self.side, _WORK), (self.leader, _WORK + own)):
                 with side.database("postgres") as server:
                     seconds.update(((side.title, pid), used) for pid, used in server.rows(asked))
@@ -116,7 +118,7 @@ class OldCopy:
         login = conninfo(
             **self.on_machine.leader,
             dbname="postgres",
-            application_name=NAME,
+            application_name=self.leader.application,
             options=f"{pgoptions(live.major, synchronous_commit='local')} {UNSEEN}",
         )
         words = ["-Xqw", "-vON_ERROR_STOP=1", f"-d{login}", *(f"-c{one}" for one in statements)]

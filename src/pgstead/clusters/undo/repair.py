@@ -173,8 +173,7 @@ def write(live: Database, tables: Sequence[Steps]) -> None:
 def _write_table(live: Database, steps: Steps) -> None:
     """If rows have swapped unique values, those that change one are deleted and inserted."""
     fixed = [column.name for column in steps.shape.columns if column.fixed]
-    unique = [name for one in steps.shape.uniques for name in one.columns]
-    untried = [fixed, [*fixed, *unique]]
+    untried = [fixed, steps.identifying]
     with ExitStack() as aside:
         while True:
             try:

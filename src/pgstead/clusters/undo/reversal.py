@@ -15,11 +15,12 @@ from pgstead.clusters.undo.changes import CHANGE, ChangedTable, HeldCommit
 from pgstead.clusters.undo.constraints import Constraints
 from pgstead.clusters.undo.dependencies import OTHER_NAME
 from pgstead.clusters.undo.disks import check_room, folder_of
-from pgstead.clusters.undo.locks import giving_way
+from pgstead.clusters.undo.locks import BeforeRows, giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange, TableRepair
+from pgstead.clusters.undo.scans import LateKey
 from pgstead.clusters.undo.shapes import Shape, shape_of
-from pgstead.clusters.undo.steps import Rules, Steps, find_steps, leave_due_steps
+from pgstead.clusters.undo.steps import Rules, Steps, find_steps, leave_due_steps, lock_steps
 from pgstead.clusters.undo.tables import TablesPlan
 from pgstead.errors import PgsteadError, Refused
 from pgstead.reach.work import LONGEST, PATIENCE
@@ -101,7 +102,7 @@ class Reversal:
             live.connection.transaction(force_rollback=True),
             reactions.unseen(live),
         ):
-            found = self._find(overwrite=overwrite, lock=False)
+            found = self._judge(self._compare(overwrite=overwrite, lock=False))
             if keep:
                 repair.save_conflicts(live, self.steps)
                 self._hand_over(keep)
@@ -113,10 +114,15 @@ class Reversal:
         """Do it, by the rows as they are now; also returns the id of this transaction."""
         live, names = self.live, [steps.shape.name for steps in self.steps]
         found: list[TableRepair] = []
-        late: Sequence[creation.LateKey] = ()
+        late: Sequence[LateKey] = ()
 
-        def repair_rows() -> None:
-            found[:] = self._find(overwrite=overwrite, lock=True)
+        def repair_rows(before_rows: BeforeRows) -> None:
+            rules = self._compare(overwrite=overwrite, lock=True)
+            before_rows(names)
+            with counting("the rows to be locked", self.steps) as each:
+                for steps in each:
+                    lock_steps(live, steps, rules)
+            found[:] = self._judge(rules)
             if keep:
                 repair.save_conflicts(live, self.steps)
             with waiting_for("the rows to be written", LONGEST):
@@ -125,10 +131,10 @@ class Reversal:
         with self._refusing(), live.transaction(), reactions.unseen(live):
             live.rows(_ALONE)
             if self.dropped:
-                rows = tables.Repair(repair_rows, names) if names else None
+                rows = repair_rows if names else None
                 late = tables.bring_back_tables(self.copy, self.old, live, self.dropped, rows)
             else:
-                giving_way(self.copy.leader, live, repair_rows, names)
+                giving_way(self.copy.leader, live, repair_rows)
             for name, value in self.sequences.items():
                 live.rows(_SEQUENCE.format(name=literal(name), value=value))
             xid = marks.mark_undone(live, self.held.xid)
@@ -148,27 +154,32 @@ class Reversal:
         with closing(repair.saved_conflicts(self.live, self.steps)) as conflicts:
             keep(conflicts)
 
-    def _find(self, *, overwrite: bool, lock: bool) -> tuple[TableRepair, ...]:
+    def _compare(self, *, overwrite: bool, lock: bool) -> Rules:
+        """Find the steps. That takes longest, and locks no row yet."""
         live = self.live
+        rules = Rules(self.held.horizon, marks.undone_by(live, self.held.xid), overwrite, lock)
         if not self.steps:
-            return ()
+            return rules
         # The columns, and what code they have, may have changed while the user was asked.
         names = ", ".join(f"ONLY {steps.shape.name}" for steps in self.steps)
         live.rows(f"LOCK {names} IN {'ROW EXCLUSIVE' if lock else 'ACCESS SHARE'} MODE")
         owners.look_again(live)
         live.rows(_LITTLE_MEMORY)
-        rules = Rules(self.held.horizon, marks.undone_by(live, self.held.xid), overwrite, lock)
         with counting("the rows to be compared", self.steps) as each:
             for steps in each:
                 if shape_of(live, steps.shape.oid) != steps.shape:
                     raise Refused(f"{steps.shape.name} was just altered", hint="run it again")
                 find_steps(live, steps, rules)
+        return rules
+
+    def _judge(self, rules: Rules) -> tuple[TableRepair, ...]:
+        live = self.live
         with waiting_for("the constraints to be checked", LONGEST):
             Constraints(live, self.steps, rules).mark_conflicts()
-        if rules.earlier is not None and not overwrite:
-            for steps in self.steps:
-                leave_due_steps(live, steps, rules.earlier)
-        return repair.summary(live, self.steps)
+            if rules.earlier is not None and not rules.overwrite:
+                for steps in self.steps:
+                    leave_due_steps(live, steps, rules.earlier)
+            return repair.summary(live, self.steps)
 
     @contextmanager
     def _refusing(self) -> Iterator[None]:

@@ -18,24 +18,36 @@ CHANGED_AGAIN, DELETED_SINCE = "changed again since", "deleted since"
 
 _CREATE = """
 CREATE VIEW {row} AS SELECT * FROM ONLY {table};
-CREATE TABLE {steps} (verb text, state text, place tid, changed int2[], link text,
-  old {row}, new {row}, present {row}, target {row})"""
+CREATE TABLE {steps} (verb text, state text, place tid, version xid, changed int2[], link text,
+  is_strict bool, old {row}, new {row}, present {row}, target {row})"""
 
-_PARSE = "convert_from({}, getdatabaseencoding())::{}"
+_PARSED = """
+SELECT writer, is_strict, link, convert_from(old, getdatabaseencoding())::{row} AS old,
+  convert_from(new, getdatabaseencoding())::{row} AS new,
+  CASE WHEN old IS NULL THEN 'delete' WHEN new IS NULL THEN 'insert' ELSE 'update' END AS verb
+FROM {changes}"""
 
 _FIND = """
-WITH parsed AS MATERIALIZED (SELECT writer, is_strict, link, {old} AS old, {new} AS new,
-  CASE WHEN old IS NULL THEN 'delete' WHEN new IS NULL THEN 'insert' ELSE 'update' END AS verb
-  FROM {changes}),
+WITH parsed AS MATERIALIZED ({parsed}),
 changes AS MATERIALIZED (
   SELECT *, CASE verb WHEN 'update' THEN {changed} ELSE {every} END AS changed FROM parsed)
-INSERT INTO {steps} SELECT verb, state, place, changed, link, old, new, present,
+INSERT INTO {steps} SELECT verb, state, place, version, changed, link, is_strict, old, new, present,
   CASE verb WHEN 'insert' THEN old WHEN 'update' THEN {merged} END FROM ({judged}) AS judged"""
+
+# Another row may have got the place of one that is gone.
+_LOCK = f"""
+WITH held AS MATERIALIZED (SELECT ctid AS place, xmin AS version FROM {{view}} there WHERE ctid IN (
+  SELECT place FROM {{steps}} WHERE state = '{DUE}' AND {{chosen}}) FOR {{mode}} OF there)
+UPDATE {{steps}} step SET state = '{{state}}' WHERE state = '{DUE}' AND {{chosen}}
+  AND place IS NOT NULL
+  AND NOT EXISTS (SELECT FROM held WHERE place = step.place AND version = step.version)"""
+
+_STALE = "stale"
 
 # A column that has its former value again is no conflict. A row that has taken another's key must
 # be wholly as it was left: a second run would otherwise take the other row for it.
 _BY_KEY = f"""
-SELECT changes.*, now.place, coalesce(now.present, back.present) AS present, CASE
+SELECT changes.*, now.place, version, coalesce(now.present, back.present) AS present, CASE
   WHEN now.place IS NOT NULL AND NOT is_strict AND verb = 'update' AND {{is_reverted}} THEN '{DONE}'
   WHEN now.place IS NOT NULL AND CASE WHEN is_strict OR verb = 'delete' THEN {{is_whole}}
     ELSE {{is_untouched}} END THEN '{DUE}'
@@ -46,7 +58,7 @@ SELECT changes.*, now.place, coalesce(now.present, back.present) AS present, CAS
   WHEN now.place IS NOT NULL THEN '{CHANGED_AGAIN}'
   WHEN verb = 'delete' THEN '{DONE}' ELSE '{DELETED_SINCE}' END AS state
 FROM changes
-LEFT JOIN LATERAL (SELECT ctid AS place, {{present}} AS present FROM {{view}} there
+LEFT JOIN LATERAL (SELECT ctid AS place, xmin AS version, {{present}} AS present FROM {{view}} there
   WHERE {{new_key}} {{lock}}) AS now ON true
 LEFT JOIN LATERAL (SELECT ctid AS place, {{present}} AS present FROM {{view}} there
   WHERE changes.changed && {{key}} AND {{old_key}} LIMIT 1) AS back ON true"""
@@ -60,11 +72,12 @@ WITH numbered AS (SELECT *, new::text COLLATE "C" AS line, old::text COLLATE "C"
     row_number() OVER (PARTITION BY old::text COLLATE "C", verb ORDER BY cardinality(changed) DESC)
       AS former_twin FROM changes),
 now AS (SELECT *, row_number() OVER (PARTITION BY line, writer) AS twin FROM (
-  SELECT ctid AS place, xmin::text AS writer, {{line}} AS line, {{present}} AS present
-  FROM {{view}} there WHERE xmin::text IN (SELECT writer FROM changes) {{lock}}) AS written),
+  SELECT ctid AS place, xmin AS version, xmin::text AS writer, {{line}} AS line,
+    {{present}} AS present
+  FROM {{view}} there WHERE xmin::text IN (SELECT writer FROM changes)) AS written),
 back AS (SELECT {{line}} AS former, count(*) FROM {{view}} there
   WHERE {{is_repeat}} AND {{is_later}} GROUP BY 1)
-SELECT numbered.*, place, present, CASE WHEN place IS NOT NULL THEN '{DUE}'
+SELECT numbered.*, place, version, present, CASE WHEN place IS NOT NULL THEN '{DUE}'
   WHEN former_twin <= back.count THEN '{DONE}'
   WHEN verb = 'insert' THEN '{DUE}' ELSE '{CHANGED_AGAIN}' END AS state
 FROM numbered LEFT JOIN now USING (line, writer, twin) LEFT JOIN back USING (former)
@@ -75,7 +88,7 @@ WHERE verb <> 'update' OR cardinality(changed) > 0"""
 class Rules:
     """How later changes are treated. Every id from `horizon` on belongs to a later transaction.
 
-    With `lock`, nobody else can change the rows any more once they were looked at. After an
+    With `lock`, nobody else can delete a row any more that was found for a foreign key. After an
     `earlier` undo of the same transaction, only one that may `overwrite` writes anything.
     """
 
@@ -106,10 +119,15 @@ class Steps:
     def table(self) -> str:
         """The transaction's table of steps.
 
-        A row was `old`, became `new`, is `present` at a `place`, and is to become `target`.
-        `changed` are the numbers of the columns that this changes.
+        A row was `old`, became `new`, is `present` at a `place` in a `version`, and is to become
+        `target`. `changed` are the numbers of the columns that this changes.
         """
         return f"pg_temp.steps_{self.shape.oid}"
+
+    @property
+    def row(self) -> str:
+        """The transaction's type for its rows."""
+        return f"pg_temp.row_{self.shape.oid}"
 
     @property
     def view(self) -> str:
@@ -119,6 +137,12 @@ class Steps:
     def written(self) -> list[str]:
         """The columns that a statement can give a value."""
         return [column.name for column in self.shape.columns if not column.generated]
+
+    @property
+    def identifying(self) -> list[str]:
+        """The columns whose change may take a delete and an insert, or break a foreign key."""
+        fixed = [column.name for column in self.shape.columns if column.fixed]
+        return [*fixed, *(name for unique in self.shape.uniques for name in unique.columns)]
 
     def changing(self, columns: Iterable[str]) -> str:
         """A condition for the steps that are due, and change one of these columns."""
@@ -141,14 +165,49 @@ def create_view(live: Database, table: int, name: str) -> None:
 
 def find_steps(live: Database, steps: Steps, rules: Rules) -> None:
     """Fill the table of steps."""
-    shape, row = steps.shape, f"pg_temp.row_{steps.shape.oid}"
+    shape = steps.shape
     create_view(live, shape.oid, shape.name)
-    live.rows(_CREATE.format(row=row, table=shape.name, steps=steps.table))
+    live.rows(_CREATE.format(row=steps.row, table=shape.name, steps=steps.table))
+    parsed = _PARSED.format(row=steps.row, changes=steps.changes)
+    _run(live, steps, [_finding(steps, rules, parsed, lock="")])
+    live.rows(
+        f"CREATE INDEX ON {steps.table} (place); ANALYZE {steps.table} (verb, state, changed)"
+    )
+
+
+def lock_steps(live: Database, steps: Steps, rules: Rules) -> None:
+    """Lock the rows that are to be written, and look again at those that have changed meanwhile.
+
+    Others can still refer to a row that keeps its keys, as they can during an UPDATE.
+    """
+    loses_key = f"(verb = 'delete' OR changed && {steps.shape.numbers(steps.identifying)})"
+    words = {"view": steps.view, "steps": steps.table}
+    statements = [
+        _LOCK.format(
+            **words, chosen=chosen, mode=mode, state=_STALE if steps.key else CHANGED_AGAIN
+        )
+        for chosen, mode in ((loses_key, "UPDATE"), (f"NOT {loses_key}", "NO KEY UPDATE"))
+    ]
+    if steps.key:
+        stale = f"DELETE FROM {steps.table} WHERE state = '{_STALE}'"
+        stale += " RETURNING is_strict, link, old, new, verb"
+        statements.append(_finding(steps, rules, stale, lock="FOR UPDATE OF there"))
+    _run(live, steps, statements)
+
+
+def _run(live: Database, steps: Steps, statements: list[str]) -> None:
+    used, has_code = [steps.changes, steps.view, steps.table], steps.key and steps.key.user_types
+    run_on(live, steps.shape.name, statements, used, has_code=bool(has_code))
+
+
+def _finding(steps: Steps, rules: Rules, parsed: str, *, lock: str) -> str:
+    """A statement that adds a step for each row of that one."""
+    shape, row = steps.shape, steps.row
     fields = [f"there.{name}" for name in shape.names]
     words: dict[str, object] = {
         "view": steps.view,
         "present": f"ROW({', '.join(fields)})::{row}",
-        "lock": "FOR UPDATE OF there" if rules.lock else "",
+        "lock": lock,
     }
     if steps.key:
         judged = _BY_KEY.format(
@@ -165,20 +224,13 @@ def find_steps(live: Database, steps: Steps, rules: Rules) -> None:
         f"CASE WHEN {number} = ANY (changed) THEN (old).{name} ELSE (present).{name} END"
         for name, number, *_ in shape.columns
     )
-    finding = _FIND.format(
-        old=_PARSE.format("old", row),
-        new=_PARSE.format("new", row),
-        changes=steps.changes,
+    return _FIND.format(
+        parsed=parsed,
         changed=f"array_remove(ARRAY[{', '.join(differing)}]::int2[], NULL)",
         every=shape.numbers(shape.names),
         steps=steps.table,
         merged=f"ROW({', '.join(merged)})::{row}",
         judged=judged,
-    )
-    used, has_code = [steps.changes, steps.view, steps.table], steps.key and steps.key.user_types
-    run_on(live, shape.name, [finding], used, has_code=bool(has_code))
-    live.rows(
-        f"CREATE INDEX ON {steps.table} (place); ANALYZE {steps.table} (verb, state, changed)"
     )
 
 

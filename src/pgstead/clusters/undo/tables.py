@@ -6,16 +6,15 @@ import difflib
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from pgstead.agent.common.units import some
 from pgstead.clusters.imports import owners, reactions
 from pgstead.clusters.imports.sides import Database, literal
-from pgstead.clusters.undo import creation, definitions, dependencies, renaming, table_rows
+from pgstead.clusters.undo import creation, definitions, dependencies, renaming, scans, table_rows
 from pgstead.clusters.undo.definitions import Definition, Phase
 from pgstead.clusters.undo.dependencies import PG_CLASS, Address, Choice, Graph
 from pgstead.clusters.undo.disks import check_room, folder_of
-from pgstead.clusters.undo.locks import giving_way
+from pgstead.clusters.undo.locks import BeforeRows, giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.table_rows import BATCH_BYTES, TableRows
 from pgstead.errors import Refused
@@ -90,13 +89,6 @@ class TablesPlan:
     sequences: tuple[tuple[str, int, bool], ...] = ()
 
 
-class Repair(NamedTuple):
-    """Work on the rows of live `tables`, which may be rolled back and called again."""
-
-    run: Callable[[], None]
-    tables: Sequence[str]
-
-
 def find_table(old: Database, name: str) -> int:
     """The OID of a table, by its name with or without schema and quotes. Raises `Refused`."""
     tables, parts = old.rows(_TABLES), renaming.name_parts(old, name)
@@ -153,10 +145,10 @@ def plan_tables(
     choice.close_open_tables(old)
     choice.check(old)
     found = [
-        creation.without_unsafe_validation(old, live, one, choice.notes)
+        scans.without_unsafe_validation(old, live, one, choice.notes)
         for one in definitions.of_choice(copy, old, choice, detached=detached)
     ]
-    found = [creation.with_bound(old, choice, one) for one in found]
+    found = [scans.with_bound(old, choice, one) for one in found]
     oids = [one.entry.address[1] for one in found if one.entry.address[0] == PG_CLASS]
     relations = [_Relation(*row) for row in old.rows(_RELATIONS.format(oids=literal(oids)))]
     _check_room(old, live, oids)
@@ -168,7 +160,7 @@ def plan_tables(
             totals[one.root] += counts[one.oid]
     notes = [*choice.notes, *_lost_columns(old, choice, choice.dropped or family)]
     notes += _remarks(old, live, found, relations, is_renamed=new_name is not None)
-    notes += creation.long_locks(old, live, choice, found)
+    notes += scans.long_locks(old, live, choice, found)
     sequences: list[tuple[str, int, bool]] = [
         old.rows(f"SELECT {literal(one.name)}, last_value, is_called FROM {one.name}")[0]
         for one in relations
@@ -276,11 +268,15 @@ def keep_rows(old: Database, plan: TablesPlan) -> TablesPlan:
 
 
 def bring_back_tables(
-    copy: OldCopy, old: Database, live: Database, plan: TablesPlan, repair: Repair | None = None
-) -> list[creation.LateKey]:
+    copy: OldCopy,
+    old: Database,
+    live: Database,
+    plan: TablesPlan,
+    repair: Callable[[BeforeRows], None] | None = None,
+) -> list[scans.LateKey]:
     """Within a transaction of `live`, which has to end soon; then come `creation.validate_keys`.
 
-    The `repair` follows the tables' rows, and precedes whatever reads or checks other tables.
+    The `repair` of other rows precedes whatever reads them. It may be rolled back and called again.
     """
     creator = creation.Creator(live)
 
@@ -289,9 +285,9 @@ def bring_back_tables(
         owners.look_again(live)
         creator.read_ahead(plan.definitions)
 
-    def change_live_tables() -> None:
+    def change_live_tables(before_rows: BeforeRows) -> None:
         if repair:
-            repair.run()
+            repair(before_rows)
             read()
         for phase in (Phase.ON_LIVE_TABLES, Phase.FOREIGN_KEYS, Phase.EVENT_TRIGGERS):
             _create(creator, plan, phase)
@@ -301,7 +297,7 @@ def bring_back_tables(
         _fill(creator, copy, old, plan)
         if not repair:
             read()
-        giving_way(copy.leader, live, change_live_tables, repair.tables if repair else ())
+        giving_way(copy.leader, live, change_live_tables)
     return [key for keys in creator.late.values() for key in keys]
 
 

@@ -17,11 +17,12 @@ from pgstead.agent.common.units import some
 from pgstead.agent.common.wal import parse_lsn
 from pgstead.clients.postgres import Login, connect
 from pgstead.clients.postgres.logins import verified
+from pgstead.clusters.backups.timelines import WHAT_CAN
 from pgstead.clusters.imports.sides import ServerError, Side, literal
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.clusters.undo import databases, tables
 from pgstead.clusters.undo.creation import validate_keys
-from pgstead.clusters.undo.old_copy import COPY, LEADER, UNSEEN, OldCopy, OnMachine
+from pgstead.clusters.undo.old_copy import APPLICATION, COPY, LEADER, UNSEEN, OldCopy, OnMachine
 from pgstead.clusters.undo.reversal import Inexact, database_name, live_session, reversal
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations.backups.preview import PORT, OpenCopy, copy_of_database, spare_copy
@@ -38,6 +39,8 @@ type Accept = Callable[[Undone], bool]
 type Say = Callable[[str], None]
 
 _CONNECT_SECONDS = 15
+
+_WAS_SILENT = "25P03"
 
 _USERS_DATABASES = """SELECT datname FROM pg_catalog.pg_database
 WHERE NOT datistemplate AND datallowconn AND datname <> 'postgres' ORDER BY 1"""
@@ -73,6 +76,11 @@ def _running(file: Path, server: str | None, command: str, accept: Accept) -> It
         try:
             yield _Run(session, only_target(session, server), command, accept, began)
         except ServerError as error:
+            if error.code == _WAS_SILENT:
+                raise NotReady(
+                    "the command was suspended or cut off, so the leader has rolled it back",
+                    hint="nothing was changed; run the same command again",
+                ) from None
             if error.is_passing:
                 hint = "all or nothing was changed; run the same command again"
                 raise NotReady(error.message, hint=hint) from None
@@ -97,6 +105,11 @@ def undo(
     with conflicts_file(conflicts) as keep, _running(file, server, "undo", accept) as run:
         session, target = run.session, run.target
         commit = locate(session, target, leading(target), xid)
+        if not commit.database and commit.files is None:
+            raise Refused(
+                f"the changes of transaction {xid} are in WAL that the archive lacks",
+                hint=f"{WHAT_CAN}; `pgstead restore --table` brings back a table from before it",
+            )
         if not commit.database:
             raise Refused(
                 f"transaction {xid} has changed no rows", hint="`pgstead undo` lists some"
@@ -233,7 +246,7 @@ def _old_copy(run: _Run, opened: OpenCopy) -> OldCopy:
     def side(title: str, login: Login) -> Side:
         given = verified(login, session.closing.enter_context(pem_file(login.ca)), _CONNECT_SECONDS)
         parameters = {key: str(value) for key, value in given.items()}
-        return Side(title, {**parameters, "options": UNSEEN}, "postgres")
+        return Side(title, {**parameters, "options": UNSEEN}, "postgres", application=APPLICATION)
 
     copy, authority = side(COPY, opened.login), f"{here['folder']}/leader.crt"
     leader = {"host": here["sockets"], "user": login.user, "passfile": here["passfile"]}
