@@ -17,6 +17,7 @@ import pytest
 
 from pgstead.clusters.imports.sides import ServerError
 from pgstead.clusters.undo import creation, databases, locks, repair, scans, tables
+from pgstead.clusters.undo.foreign_keys import no_longer_valid
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange
 from pgstead.clusters.undo.reversal import Reversal
@@ -284,7 +285,8 @@ def test_large_tables_are_not_read_while_live_ones_are_locked(
         after(monkeypatch, creation.Creator, "validate", others_go_on)
         for table in ("buyers", "reviews", "sales", "early", "late", "odd"):
             server.sql(f"DROP TABLE {table} CASCADE")
-            assert "must wait" not in str(both.apply(both.plan(table)).notes)
+            notes = both.apply(both.plan(table)).notes
+            assert [note for note in notes if "created again" not in note] == []
             ahead, locked = counts[-2:]
             assert {name for name in locked if locked[name] != ahead.get(name)} <= {"other"}, table
             assert (schema(server, "postgres"), server.sql(ENFORCEMENT)) == definitions, table
@@ -295,7 +297,9 @@ def test_large_tables_are_not_read_while_live_ones_are_locked(
 
         run(server, "DROP TABLE late CASCADE; INSERT INTO sales VALUES (100)")
         run(server, "CREATE INDEX newer ON sales (buyer)")
-        default, index = both.plan("late").notes[-2:]
+        both.old.rows("CREATE PUBLICATION sales FOR TABLE public.sales")
+        published, default, index = both.plan("late").notes[-3:]
+        assert "does not send the rows of public.late" in published
         assert "must wait for public.sales while PostgreSQL reads public.other" in default
         assert "builds its part of public.newer" in index
 
@@ -313,6 +317,7 @@ def test_large_tables_are_not_read_while_live_ones_are_locked(
             late = applying.result()
         (warning,) = creation.validate_keys(both.live, late)
         assert "run `ALTER TABLE public.reviews VALIDATE CONSTRAINT reviews_buyer_fkey`" in warning
+        assert [key.name for key in no_longer_valid(both.old, both.live)] == ["reviews_buyer_fkey"]
 
 
 def hanging(copy: OldCopy, folder: Path, program: str) -> OldCopy:

@@ -144,7 +144,10 @@ def _show_transactions(found: Sequence[Transaction], form: Format, *, of_table: 
         table.add_column(name, no_wrap=name != "what")
     for one in found:
         committed = one.committed.astimezone().strftime("%T" if is_today else "%F %T")
-        table.add_row(str(one.id), committed, printable(one.database), printable(one.what))
+        what = printable(one.what)
+        what += f" (undoes {one.undoes})" if one.undoes else ""
+        what += f" (undone by {one.undone_by})" if one.undone_by else ""
+        table.add_row(str(one.id), committed, printable(one.database), what)
     out().print(table)
 
 

@@ -47,6 +47,9 @@ def test_an_update_is_found_and_undone_and_a_refusal_offers_the_old_table(
         (str(n), "-1") for n in range(1, 6)
     ]
     assert stat.S_IMODE(saved.stat().st_mode) == 0o600
+    listed = stack.json("undo", str(stack.file), "--table", "orders")
+    assert listed[0]["undoes"] == int(mistake)
+    assert [one["undone_by"] for one in listed if one["id"] == int(mistake)] == [listed[0]["id"]]
     assert "cannot be created" in stack.run(*done.args[-6:], code=2).stderr
     assert "undo" in [entry["command"] for entry in stack.json("history", str(stack.file), "--all")]
 

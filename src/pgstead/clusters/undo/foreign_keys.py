@@ -31,13 +31,13 @@ SELECT quote_ident(conname), conrelid::regclass::text, confrelid::regclass::text
   conrelid IN (SELECT partrelid FROM pg_partitioned_table), pg_get_constraintdef(oid),
   {of_each_column("quote_ident(child.attname)")}, {of_each_column("quote_ident(parent.attname)")},
   {comparisons("of_both", "parent", "child")}, confmatchtype = 'f'
-FROM pg_constraint c WHERE contype = 'f' AND convalidated
+FROM pg_constraint c WHERE contype = 'f'
   AND NOT EXISTS (SELECT FROM pg_constraint WHERE (oid, conrelid) = (c.conparentid, c.conrelid))"""
 
 
 @dataclass(frozen=True, slots=True)
 class ForeignKey:
-    """A valid one. `clause` follows its name in ADD CONSTRAINT."""
+    """Its `clause` follows its name in ADD CONSTRAINT."""
 
     name: str
     table: str
@@ -69,9 +69,20 @@ class ForeignKey:
 
 def key_with_oid(database: Database, oid: int) -> ForeignKey | None:
     """None if it is NOT VALID."""
-    return next((ForeignKey(*row) for row in database.rows(f"{_KEYS} AND oid = {oid}")), None)
+    return next(iter(_keys(database, f"oid = {oid}")), None)
 
 
 def keys_of(database: Database, table: str) -> list[ForeignKey]:
-    asked = f"{_KEYS} AND conrelid = {literal(table)}::regclass ORDER BY oid"
+    """The valid ones."""
+    return _keys(database, f"conrelid = {literal(table)}::regclass")
+
+
+def no_longer_valid(old: Database, live: Database) -> list[ForeignKey]:
+    keys = _keys(live, "true", valid=False)
+    valid = {(key.table, key.name) for key in _keys(old, "true")} if keys else set()
+    return [key for key in keys if (key.table, key.name) in valid]
+
+
+def _keys(database: Database, condition: str, *, valid: bool = True) -> list[ForeignKey]:
+    asked = f"{_KEYS} AND convalidated = {valid} AND {condition} ORDER BY oid"
     return [ForeignKey(*row) for row in database.rows(asked)]

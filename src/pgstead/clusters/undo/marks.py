@@ -6,11 +6,13 @@ and restores with it, and is in none of the users' databases or dumps.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from pgstead.clusters.imports.sides import Database
 
 _PREFIX, _KEPT = "pgstead undid ", 1000
 
-_MARKS = f"""
+MARKS = f"""
 SELECT roname, ids[1]::int8 AS undone, ids[2]::int8 AS undo
 FROM pg_replication_origin, regexp_matches(roname, '^{_PREFIX}(\\d+) in (\\d+)$') AS ids
 ORDER BY undo DESC"""
@@ -22,14 +24,17 @@ def full_id(live: Database, xid: int) -> int:
     return following - (following - xid) % 2**32
 
 
-def undone_by(live: Database, xid: int) -> int | None:
-    """The last undo of that transaction that has not itself been undone."""
-    marks = live.rows(_MARKS)
-    in_effect: dict[int, int] = {}
+def in_effect(marks: Sequence[tuple[str, int, int]]) -> dict[int, int]:
+    """For each transaction in these rows of `MARKS`, its last undo that was not undone itself."""
+    undos: dict[int, int] = {}
     for _, undone, undo in marks:
-        if undo not in in_effect:
-            in_effect.setdefault(undone, undo)
-    found = in_effect.get(full_id(live, xid))
+        if undo not in undos:
+            undos.setdefault(undone, undo)
+    return undos
+
+
+def undone_by(live: Database, xid: int) -> int | None:
+    found = in_effect(live.rows(MARKS)).get(full_id(live, xid))
     return found and found % 2**32
 
 
@@ -37,7 +42,7 @@ def mark_undone(live: Database, xid: int) -> int:
     """Call this in the undo's transaction, whose id it returns."""
     own = int(live.value("SELECT pg_current_xact_id()::text"))
     live.rows(
-        f"SELECT pg_replication_origin_drop(roname) FROM ({_MARKS} OFFSET {_KEPT}) AS oldest;"
+        f"SELECT pg_replication_origin_drop(roname) FROM ({MARKS} OFFSET {_KEPT}) AS oldest;"
         f"SELECT pg_replication_origin_create('{_PREFIX}{full_id(live, xid)} in {own}')"
     )
     return own % 2**32

@@ -15,10 +15,11 @@ from pgstead.clusters.undo.changes import CHANGE, ChangedTable, HeldCommit
 from pgstead.clusters.undo.constraints import Constraints
 from pgstead.clusters.undo.dependencies import OTHER_NAME
 from pgstead.clusters.undo.disks import check_room, folder_of
+from pgstead.clusters.undo.foreign_keys import no_longer_valid
 from pgstead.clusters.undo.locks import BeforeRows, giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange, TableRepair
-from pgstead.clusters.undo.scans import LateKey
+from pgstead.clusters.undo.scans import LateKey, validation
 from pgstead.clusters.undo.shapes import Shape, shape_of
 from pgstead.clusters.undo.steps import Rules, Steps, find_steps, leave_due_steps, lock_steps
 from pgstead.clusters.undo.tables import TablesPlan
@@ -223,6 +224,10 @@ def reversal(
         _check_locks(live, len(changed))
         if earlier := marks.undone_by(live, xid):
             undo.notes.append(f"transaction {earlier} has undone it already")
+            undo.notes += (
+                f"a foreign key is still NOT VALID; run `{validation(key, key.table)}`"
+                for key in (no_longer_valid(old, live) if dropped else ())
+            )
         elif dropped:
             _plan_dropped(undo, dropped)
         if changed or not dropped:

@@ -254,11 +254,19 @@ def _remarks(
             f"subscribers of {some(publications)} get a TRUNCATE of what comes back, and then the"
             " rows; one that has dropped the table needs it again, and then REFRESH PUBLICATION"
         )
-    if attached and live.value("SELECT EXISTS (SELECT FROM pg_publication)"):
+    if attached and old.column(_PUBLICATIONS.format(tables=literal(_trees(old, attached)))):
         notes.append(
             f"a publication of its parent does not send the rows of {some(sorted(attached))}"
         )
     return notes
+
+
+def _trees(old: Database, partitions: Collection[str]) -> list[str]:
+    """A publication lists either the topmost table, or each partition."""
+    names = f"unnest({literal(list(partitions))}::regclass[]) AS name"
+    return old.column(
+        f"SELECT relid::text FROM {names}, pg_partition_tree(pg_partition_root(name))"
+    )
 
 
 def keep_rows(old: Database, plan: TablesPlan) -> TablesPlan:

@@ -5,16 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pgstead.agent.common.units import counted, some
+from pgstead.clients.postgres import connect
 from pgstead.clusters.backups.timelines import WHAT_CAN, shown
-from pgstead.clusters.servers import Servers
-from pgstead.errors import NotReady, PlatformError, Refused, SpecError
+from pgstead.clusters.servers import Servers, login_to
+from pgstead.clusters.undo import marks
+from pgstead.errors import NotReady, PgsteadError, PlatformError, Refused, SpecError
 from pgstead.operations.backups.commits import Commit, OwnArchive
 from pgstead.operations.backups.restore_plan import machine_to_restore, read_own_archive
 from pgstead.operations.backups.take import fit_standbys, only_target
@@ -44,13 +46,18 @@ class TableChange:
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """A committed transaction. `what` says in a few words what it did to its `tables`."""
+    """A committed transaction. `what` says in a few words what it did to its `tables`.
+
+    It may be an undo that `undoes` another one, or be `undone_by` one.
+    """
 
     id: int
     committed: datetime
     database: str
     what: str
     tables: tuple[TableChange, ...]
+    undoes: int | None = None
+    undone_by: int | None = None
 
 
 def locate(session: Session, target: Servers, machine: str, xid: int) -> Commit:
@@ -97,11 +104,24 @@ def search(
         session.must_exist()
         target = only_target(session, server)
         transactions, warnings = _read_on_a_standby(session, target, read, since)
+        with suppress(PgsteadError):  # the list needs no leader
+            transactions = _with_undos(target, transactions)
     for warning in warnings:
         if warn is None:
             raise Refused("; ".join(warnings), hint=f"search a later time; {WHAT_CAN}")
         warn(warning)
     return transactions
+
+
+def _with_undos(target: Servers, transactions: Sequence[Transaction]) -> tuple[Transaction, ...]:
+    """A repair looks just like the mistake that it takes back."""
+    with connect(login_to(target)) as server:
+        rows = server.rows(marks.MARKS)
+    undoes = {undo % 2**32: undone % 2**32 for _, undone, undo in rows}
+    undos = {undone % 2**32: undo % 2**32 for undone, undo in marks.in_effect(rows).items()}
+    return tuple(
+        replace(one, undoes=undoes.get(one.id), undone_by=undos.get(one.id)) for one in transactions
+    )
 
 
 def _read_on_a_standby[T](
