@@ -154,6 +154,7 @@ def test_only_the_writers_of_its_rows_wait_and_never_for_long(
     server.sql("SELECT pg_drop_replication_slot('events')")
 
 
+@pytest.mark.guards_data
 def test_what_is_written_while_it_compares_is_kept(
     server: BackupServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -224,7 +224,6 @@ def test_what_cannot_be_exact_is_refused(
     assert rows(server, "first") == before
 
 
-@FULL
 def test_tables_in_a_tablespace_come_back_unless_room_or_locks_are_short(
     server: BackupServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -242,7 +241,6 @@ def test_tables_in_a_tablespace_come_back_unless_room_or_locks_are_short(
     assert server.sql("SELECT tablespace FROM pg_tables WHERE tablename = 'y'") == "apart"
 
 
-@FULL
 def test_a_copy_starts_with_large_wal_segments() -> None:
     with undo_server(parameters={"min_wal_size": "128MB"}, segment_mb=64) as server:
         run(server, "CREATE TABLE t AS SELECT 1 AS n")
