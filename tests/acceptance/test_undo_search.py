@@ -261,6 +261,8 @@ def test_mistakes_are_listed_by_name_across_a_failover(server: BackupServer) -> 
     narrowing = run(
         server, "SAVEPOINT s", "ALTER TABLE orders ADD x int", "ALTER TABLE orders DROP x"
     )
+    run(server, "CREATE SCHEMA pgstead_way_back CREATE TABLE functions (n int)")
+    run(server, "DROP SCHEMA pgstead_way_back CASCADE")
     (newest,), _ = list_transactions(archive_of(server), since=since, limit=1)
     assert (newest.id, newest.database) == (narrowing, "postgres")
     assert newest.what == "altered columns of public.orders"

@@ -54,6 +54,9 @@ FEWEST_ROWS = 10
 _DISORDER = 10**6
 """Microseconds by which the times of commits may be out of order."""
 
+_OWN = "pgstead_"
+"""Begins the names of pgstead's schemas."""
+
 _SPARE = 200
 """More of the largest are kept than are listed, since some rows turn out not to be a table's."""
 
@@ -486,7 +489,9 @@ class _Names:
         relation = self.catalog.relations.get(table)
         if relation is None or not relation.is_table:
             return False
-        return self.wanted is None or self.catalog.is_named(table, self.wanted)
+        if self.wanted is None:  # restores, imports and drills drop working tables of their own
+            return not self.catalog.schemas.get((table[0], relation.schema), "").startswith(_OWN)
+        return self.catalog.is_named(table, self.wanted)
 
     def _was_dropped(self, table: Key, commit: CommitRecord) -> bool:
         return self.dropped_at.get(table, inf) <= commit.position

@@ -88,7 +88,7 @@ def giving_way[T](leader: Side, live: Database, work: Callable[[BeforeRows], T])
                 del contended[0]
 
     with leader.database("postgres") as server:
-        for timeout in _TIMEOUTS:
+        for attempt, timeout in enumerate(_TIMEOUTS, 1):
             try:
                 with _holders(server, live.pid) as holders, live.transaction():
                     live.rows(_SETTINGS.format(timeout=timeout, silence=_SILENCE))
@@ -98,11 +98,13 @@ def giving_way[T](leader: Side, live: Database, work: Callable[[BeforeRows], T])
                 is_race = error.code in _TAKEN and sum(map(failures.count, _TAKEN)) <= _MOST_TAKEN
                 if not (is_race or error.code in (_LOCKED, _DEADLOCK)):
                     raise
-            if failures[-1] == _LOCKED and holders:
+            other = some(holders.values()) or "another transaction"
+            _log.warning("attempt %d has given way to %s, and freed its locks", attempt, other)
+            if failures[-1] == _LOCKED and holders and attempt < len(_TIMEOUTS):
                 wait(
                     lambda: live.value(_ARE_OVER.format(literal(list(holders)))),
                     deadline=leader.patience.locks,
-                    what=f"a lock of {some(holders.values())}",
+                    what=f"a lock of {other}",
                     interval=(0.05, 1),
                     hint=_HINT,
                 )
