@@ -15,7 +15,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from pgstead.clusters.imports.sides import ServerError
+from pgstead.clusters.imports.sides import Database, ServerError
 from pgstead.clusters.undo import creation, databases, locks, repair, scans, tables
 from pgstead.clusters.undo.foreign_keys import no_longer_valid
 from pgstead.clusters.undo.old_copy import OldCopy
@@ -331,6 +331,26 @@ def hanging(copy: OldCopy, folder: Path, program: str) -> OldCopy:
     return replace(copy, on_machine=replace(copy.on_machine, programs=str(folder)))
 
 
+def assert_work_is_progress(copy: OldCopy) -> None:
+    """In either server, as when the leader builds an index for a program that only waits."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(work, "call_patiently", lambda _, progress, **__: progress)
+        progress: Any = copy.patiently("work", lambda: None)
+
+    def work_until_it_counts(session: Database) -> None:
+        (before,) = progress()
+        counting = "SELECT count(*) FROM generate_series(1, 1000), generate_series(1, 3000) other"
+        wait(
+            lambda: session.rows(counting) and next(progress()).done > before.done,
+            deadline=60,
+            what="progress",
+        )
+
+    for side in (copy.side, copy.leader):
+        with side.database("postgres") as session:
+            work_until_it_counts(session)
+
+
 def test_neither_a_prepared_transaction_nor_a_program_that_hangs_is_waited_for(
     server: BackupServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -344,6 +364,7 @@ def test_neither_a_prepared_transaction_nor_a_program_that_hangs_is_waited_for(
     with old_copy(server, then) as copy:
         monkeypatch.setattr(copy.side.patience, "locks", 5)
         whole = databases.plan_database(copy, "notes", "twin")
+        assert_work_is_progress(copy)
         with monkeypatch.context() as patch:
             patch.setattr(work, "PATIENCE", 2)
             stuck = hanging(copy, server.place("/psql"), "psql")

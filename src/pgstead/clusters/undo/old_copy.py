@@ -44,7 +44,8 @@ SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND gid <>
 # whole seconds count, which is more than a session needs that just looks.
 _WORK = r"""
 SELECT pid, (ticks[1]::int8 + ticks[2]::int8) / 100 FROM pg_stat_activity,
-  regexp_match(pg_read_file('/proc/' || pid || '/stat', true), '\)(?: \S+){11} (\d+) (\d+)') ticks
+  pg_read_file('/proc/' || pid || '/stat', 0, 4096, true) AS stat,
+  regexp_match(stat, '\)(?: \S+){11} (\d+) (\d+)') ticks
 WHERE backend_type IN ('client backend', 'parallel worker') AND ticks IS NOT NULL"""
 
 
