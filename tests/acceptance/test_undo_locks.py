@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from pgstead.clusters.imports.sides import Database, ServerError
-from pgstead.clusters.undo import creation, databases, locks, repair, scans, tables
+from pgstead.clusters.undo import completion, creation, databases, locks, repair, scans, tables
 from pgstead.clusters.undo.foreign_keys import no_longer_valid
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange
@@ -316,9 +316,58 @@ def test_large_tables_are_not_read_while_live_ones_are_locked(
                 await_giving_way(f"process {holder}")
                 at_once(server, "LOCK sales, reviews IN ROW EXCLUSIVE MODE")
             late = applying.result()
-        (warning,) = creation.validate_keys(both.live, late)
+        (warning,) = completion.complete(both.live, late)
         assert "run `ALTER TABLE public.reviews VALIDATE CONSTRAINT reviews_buyer_fkey`" in warning
         assert [key.name for key in no_longer_valid(both.old, both.live)] == ["reviews_buyer_fkey"]
+
+
+STOCK = """
+CREATE TABLE makers (id int PRIMARY KEY); CREATE TABLE colors (id int PRIMARY KEY);
+CREATE TABLE parts (id int PRIMARY KEY, maker int REFERENCES makers);
+CREATE TABLE bins (part int REFERENCES parts, color int REFERENCES colors);
+INSERT INTO makers SELECT generate_series(1, 9); INSERT INTO colors VALUES (1);
+INSERT INTO parts SELECT n, n % 9 + 1 FROM generate_series(1, 90) n;
+INSERT INTO bins SELECT generate_series(1, 90), 1;
+CREATE MATERIALIZED VIEW made AS SELECT count(*) FROM parts JOIN makers ON makers.id = maker"""
+
+
+def test_large_tables_are_not_read_while_repaired_rows_are_locked(
+    server: BackupServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(server, STOCK)
+    definitions = schema(server, "postgres")
+    mistake = run(server, "DROP TABLE parts CASCADE", "DELETE FROM makers WHERE id > 4")
+    run(server, "INSERT INTO bins VALUES (-1, 1)")
+    monkeypatch.setattr(scans, "SMALL", 0)
+    with reversal_of(server, mistake) as found:
+        counts: list[dict[str, int]] = []
+
+        def count_scans() -> None:
+            scanned = json.loads(found.live.value(f"SELECT ({SCANS})::text"))
+            counts.append({name: scanned.get(name, 0) for name in ("parts", "bins", "makers")})
+
+        with pytest.raises(Refused, match=r"1 row of public\.bins would have no match"):
+            found.apply(overwrite=False)
+        assert server.sql("SELECT count(*) FROM makers") == 4
+        server.sql("DELETE FROM bins WHERE part < 0")
+
+        def look_after_commit() -> None:
+            at_once(server, "SELECT FROM makers FOR UPDATE", "INSERT INTO bins VALUES (1, 1)")
+
+        after(monkeypatch, repair, "write", count_scans)
+        after(monkeypatch, tables, "giving_way", count_scans)
+        after(monkeypatch, creation.Creator, "refresh", look_after_commit)
+        after(monkeypatch, creation.Creator, "validate", look_after_commit)
+        found.apply(overwrite=False)
+        assert found.warnings == []
+        repaired, committed = counts
+        assert committed == repaired
+    assert server.sql("TABLE made") == 90
+    assert schema(server, "postgres") == definitions
+
+    server.sql("REFRESH MATERIALIZED VIEW made WITH NO DATA")
+    with reversal_of(server, mistake) as found:
+        assert any("run `REFRESH MATERIALIZED VIEW public.made`" in note for note in found.notes)
 
 
 def hanging(copy: OldCopy, folder: Path, program: str) -> OldCopy:

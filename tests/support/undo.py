@@ -17,7 +17,7 @@ import pytest
 from pgstead.agent.common.wal import format_lsn
 from pgstead.clusters.backups.catalog import archived_timelines, taken_backups
 from pgstead.clusters.imports.sides import Database, Side
-from pgstead.clusters.undo import creation, tables
+from pgstead.clusters.undo import completion, tables
 from pgstead.clusters.undo.old_copy import COPY, LEADER, UNSEEN, OldCopy, OnMachine
 from pgstead.clusters.undo.repair import TableRepair
 from pgstead.clusters.undo.reversal import Reversal, reversal
@@ -148,7 +148,7 @@ class Sessions:
     def apply(self, plan: TablesPlan, **how: Any) -> TablesPlan:
         with self.live.transaction():
             late = tables.bring_back_tables(self.copy, self.old, self.live, plan, **how)
-        assert creation.validate_keys(self.live, late) == []
+        assert completion.complete(self.live, late) == []
         return plan
 
 

@@ -6,8 +6,9 @@ other expressions of a statement as the session's user, so such a statement runs
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
+from functools import partial
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import counted, some
@@ -22,7 +23,7 @@ from pgstead.clusters.undo.dependencies import (
     PG_PROC,
     PG_TYPE,
 )
-from pgstead.clusters.undo.foreign_keys import ForeignKey, keys_of
+from pgstead.clusters.undo.foreign_keys import ForeignKey, Row, keys_of
 from pgstead.clusters.undo.scans import (
     WITH_INDEX,
     LateKey,
@@ -31,13 +32,16 @@ from pgstead.clusters.undo.scans import (
     validation,
     with_partitions,
 )
-from pgstead.errors import Interrupted, PgsteadError, Refused
+from pgstead.errors import Refused
 from pgstead.reach.work import LONGEST
 from pgstead.waiting import waiting_for
 
 _KEY_VIOLATION = "23503"
 
 _BOUND = "pgstead_bound"
+
+_MOST_DOUBTS = 10_000
+"""So many rows of a key are looked up again under the locks; its validation finds any others."""
 
 _OWNED = {
     *("TABLE", "FOREIGN TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "STATISTICS", "SCHEMA"),
@@ -103,30 +107,6 @@ def refusing(what: object) -> Iterator[None]:
         raise Refused(f"{what} cannot be brought back: {error.message}", hint=OTHER_NAME) from None
 
 
-def validate_keys(live: Database, keys: Sequence[LateKey]) -> list[str]:
-    """Call this after the commit; it holds up no writer. Gives a warning for each that fails."""
-    warnings = []
-    for at, late in enumerate(keys):
-        try:
-            with (
-                waiting_for(f"{late} to be validated", LONGEST),
-                live.transaction(),
-                reactions.unseen(live),
-            ):
-                Creator(live).validate(late.definition, late.key, late.table)
-        except PgsteadError as error:
-            warnings.append(
-                f"{late} holds for new rows, but is NOT VALID ({error.message}); correct that, and"
-                f" run `{validation(late.key, late.table)}`"
-            )
-        except KeyboardInterrupt:
-            left = "; ".join(validation(one.key, one.table) for one in keys[at:])
-            raise Interrupted(
-                "everything is back, but not all foreign keys were validated", hint=f"run `{left}`"
-            ) from None
-    return warnings
-
-
 class Creator:
     """Works within a transaction of `live`, in which no event trigger fires."""
 
@@ -138,12 +118,15 @@ class Creator:
         self.attachments: list[Definition] = []
         self.late: dict[int, list[LateKey]] = {}
         """By the number of each entry whose rows were read ahead."""
+        self.doubts: list[Callable[[], None]] = []
 
-    def read_ahead(self, definitions: Sequence[Definition]) -> None:
-        """Check the rows of large tables, before any live one is locked. Raises `Refused`."""
+    def read_ahead(self, definitions: Sequence[Definition], *, repairs: bool) -> None:
+        """Check the rows of large tables, before any live one is locked. Raises `Refused`.
+
+        If the undo `repairs` rows as well, that may mend a key: `check_doubts` then looks again.
+        """
         live = self.live
         self.attachments = [one for one in definitions if one.joins_live_parent]
-        self.late = {}
         for definition in (*self.attachments, *(one for one in definitions if one.key)):
             key = definition.key
             table = key.table if key else definition.table
@@ -153,7 +136,13 @@ class Creator:
             keys = [key] if key else keys_of(live, definition.parent)
             with refusing(definition.subject), waiting_for(f"{table} to be checked", LONGEST):
                 for one in keys:
-                    self._refuse_violations(definition, one, table)
+                    check_key = partial(self._refuse_violations, definition, one, table)
+                    if not repairs:
+                        check_key()
+                        continue
+                    query = f"{self._violations(definition, one, table)} LIMIT {_MOST_DOUBTS}"
+                    if rows := owners.rows(live, table, query):
+                        self.doubts.append(partial(check_key, rows))
                 if definition.bound:  # it then spares PostgreSQL its own look at the rows
                     check = f"ADD CONSTRAINT {_BOUND} CHECK ({definition.bound})"
                     self._read_as_owner(
@@ -161,6 +150,16 @@ class Creator:
                     )
             late = [LateKey(definition, one, leaf) for one in keys for leaf in leaves]
             self.late[definition.entry.number] = late
+
+    def check_doubts(self) -> None:
+        """Raises `Refused` if rows that had no match still have none."""
+        with settings(self.live, {"enable_seqscan": "off", "jit": "off"}):
+            for check in self.doubts:
+                check()
+
+    def refresh(self, view: str, owner: str) -> None:
+        with settings(self.live, {"row_security": "on"}), owners.computing(self.live):
+            self.run_with_path(owner, f"REFRESH MATERIALIZED VIEW {view}; ANALYZE {view}")
 
     def create(self, definition: Definition) -> None:
         """Raises `Refused` if the live database does not take it."""
@@ -192,10 +191,18 @@ class Creator:
         coming = [one.table for one in self.attachments if one.parent in tables]
         return sorted({*tables, *with_partitions(self.live, coming)})
 
-    def _refuse_violations(self, definition: Definition, key: ForeignKey, table: str) -> None:
-        live, tables, referenced = self.live, self._family(table), self._family(key.referenced)
+    def _violations(
+        self, definition: Definition, key: ForeignKey, table: str, among: list[Row] | None = None
+    ) -> str:
+        tables, referenced = self._family(table), self._family(key.referenced)
         self._refuse_foreign_code(definition, [*tables, *referenced])
-        ((rows,),) = owners.rows(live, table, key.violations(tables, referenced))
+        return key.violations(tables, referenced, among)
+
+    def _refuse_violations(
+        self, definition: Definition, key: ForeignKey, table: str, among: list[Row] | None = None
+    ) -> None:
+        query = self._violations(definition, key, table, among)
+        ((rows,),) = owners.rows(self.live, table, f"SELECT count(*) FROM ({query}) AS unmatched")
         if rows:
             raise Refused(
                 f"{definition.subject} cannot be brought back: {counted(rows, 'row')} of"

@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from pgstead.clusters.imports.sides import Database, literal
 from pgstead.clusters.undo.shapes import compare, comparison_of
 
+type Row = tuple[str, str]
+"""Its table or partition, and its `ctid`."""
+
 _PAIRS = """unnest(conkey, confkey, conffeqop, conppeqop, conpfeqop) WITH ORDINALITY
   AS pairs (own, other, of_children, of_parents, of_both, at)
   JOIN pg_attribute child ON (child.attrelid, child.attnum) = (conrelid, own)
@@ -49,21 +52,31 @@ class ForeignKey:
     equals: Sequence[Sequence[str]]
     matches_fully: bool
 
-    def violations(self, tables: Sequence[str], referenced: Sequence[str]) -> str:
-        """A query for the number of rows without a match. Both lists name each partition."""
+    def violations(
+        self, tables: Sequence[str], referenced: Sequence[str], among: Sequence[Row] | None = None
+    ) -> str:
+        """A query for each `Row` without a match. Both lists name each partition."""
         keys = [f"k{at}" for at in range(len(self.columns))]
 
-        def rows(names: Sequence[str], columns: Sequence[str], alias: str) -> str:
-            selects = (f"SELECT {', '.join(columns)} FROM ONLY {name}" for name in names)
-            return f"({' UNION ALL '.join(selects)}) AS {alias} ({', '.join(keys)})"
+        def own_rows(table: str) -> str:
+            rows = f"SELECT {literal(table)}, ctid, {', '.join(self.columns)} FROM ONLY {table}"
+            if among is None:
+                return rows
+            places = [place for name, place in among if name == table]
+            return f"{rows} WHERE ctid = ANY ({literal(places)}::tid[])"
 
+        columns = ", ".join(self.referenced_columns)
+        parents = " UNION ALL ".join(f"SELECT {columns} FROM ONLY {name}" for name in referenced)
         pairs = zip(keys, self.equals, strict=True)
         matches = " AND ".join(compare(f"p.{key}", equals, f"f.{key}") for key, equals in pairs)
+        listed = ", ".join(keys)
+        # OFFSET makes it look each row up in the index, where it might else read all parents.
         return (
-            f"SELECT count(*) FROM {rows(tables, self.columns, 'f')}"
-            f" WHERE num_nulls({', '.join(keys)}) < {len(keys) if self.matches_fully else 1}"
-            f" AND NOT EXISTS (SELECT FROM {rows(referenced, self.referenced_columns, 'p')}"
-            f" WHERE {matches})"
+            "SELECT name::text, place::text"
+            f" FROM ({' UNION ALL '.join(map(own_rows, tables))}) AS f (name, place, {listed})"
+            f" WHERE num_nulls({listed}) < {len(keys) if self.matches_fully else 1}"
+            f" AND NOT EXISTS (SELECT FROM ({parents}) AS p ({listed})"
+            f" WHERE {matches}{'' if among is None else ' OFFSET 0'})"
         )
 
 

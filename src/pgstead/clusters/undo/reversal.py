@@ -10,16 +10,14 @@ from pgstead.agent.common.units import some
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, lock_shortage
 from pgstead.clusters.imports import catalog, owners, reactions, settings
 from pgstead.clusters.imports.sides import Database, ServerError, literal
-from pgstead.clusters.undo import changes, creation, marks, repair, tables
+from pgstead.clusters.undo import changes, completion, marks, repair, tables
 from pgstead.clusters.undo.changes import CHANGE, ChangedTable, HeldCommit
 from pgstead.clusters.undo.constraints import Constraints
 from pgstead.clusters.undo.dependencies import OTHER_NAME
 from pgstead.clusters.undo.disks import check_room, folder_of
-from pgstead.clusters.undo.foreign_keys import no_longer_valid
 from pgstead.clusters.undo.locks import BeforeRows, giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange, TableRepair
-from pgstead.clusters.undo.scans import LateKey, validation
 from pgstead.clusters.undo.shapes import Shape, shape_of
 from pgstead.clusters.undo.steps import Rules, Steps, find_steps, leave_due_steps, lock_steps
 from pgstead.clusters.undo.tables import TablesPlan
@@ -115,7 +113,7 @@ class Reversal:
         """Do it, by the rows as they are now; also returns the id of this transaction."""
         live, names = self.live, [steps.shape.name for steps in self.steps]
         found: list[TableRepair] = []
-        late: Sequence[LateKey] = ()
+        late: Sequence[completion.LateWork] = ()
 
         def repair_rows(before_rows: BeforeRows) -> None:
             rules = self._compare(overwrite=overwrite, lock=True)
@@ -148,7 +146,7 @@ class Reversal:
             self.warnings.append(f"not all conflicts were saved: {error.message}")
         with suppress(ServerError):
             live.rows("DISCARD TEMP")
-        self.warnings += creation.validate_keys(live, late)
+        self.warnings += completion.complete(live, late)
         return tuple(found), xid
 
     def _hand_over(self, keep: Keep) -> None:
@@ -224,16 +222,15 @@ def reversal(
         _check_locks(live, len(changed))
         if earlier := marks.undone_by(live, xid):
             undo.notes.append(f"transaction {earlier} has undone it already")
-            undo.notes += (
-                f"a foreign key is still NOT VALID; run `{validation(key, key.table)}`"
-                for key in (no_longer_valid(old, live) if dropped else ())
-            )
+            undo.notes += completion.left_over(old, live) if dropped else ()
         elif dropped:
             _plan_dropped(undo, dropped)
         if changed or not dropped:
             before = _read_before(undo, changed)
             undo.old = sessions.enter_context(copy.database(name))
             _read_after(undo, changed, before, drops=bool(dropped))
+        if undo.steps and undo.dropped and undo.dropped.has_long_locks:
+            undo.notes.append("writers of the rows that are set back wait for those readings too")
         yield undo
 
 

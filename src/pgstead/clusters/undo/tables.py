@@ -10,7 +10,15 @@ from dataclasses import dataclass, replace
 from pgstead.agent.common.units import some
 from pgstead.clusters.imports import owners, reactions
 from pgstead.clusters.imports.sides import Database, literal
-from pgstead.clusters.undo import creation, definitions, dependencies, renaming, scans, table_rows
+from pgstead.clusters.undo import (
+    completion,
+    creation,
+    definitions,
+    dependencies,
+    renaming,
+    scans,
+    table_rows,
+)
 from pgstead.clusters.undo.definitions import Definition, Phase
 from pgstead.clusters.undo.dependencies import PG_CLASS, Address, Choice, Graph
 from pgstead.clusters.undo.disks import check_room, folder_of
@@ -87,6 +95,7 @@ class TablesPlan:
     relations: tuple[_Relation, ...] = ()
     rows: tuple[TableRows, ...] = ()
     sequences: tuple[tuple[str, int, bool], ...] = ()
+    has_long_locks: bool = False
 
 
 def find_table(old: Database, name: str) -> int:
@@ -160,7 +169,8 @@ def plan_tables(
             totals[one.root] += counts[one.oid]
     notes = [*choice.notes, *_lost_columns(old, choice, choice.dropped or family)]
     notes += _remarks(old, live, found, relations, is_renamed=new_name is not None)
-    notes += scans.long_locks(old, live, choice, found)
+    long_locks = list(scans.long_locks(old, live, choice, found))
+    notes += long_locks
     sequences: list[tuple[str, int, bool]] = [
         old.rows(f"SELECT {literal(one.name)}, last_value, is_called FROM {one.name}")[0]
         for one in relations
@@ -179,6 +189,7 @@ def plan_tables(
         tuple(relations),
         tuple(rows),
         tuple(sequences),
+        has_long_locks=bool(long_locks),
     )
 
 
@@ -281,22 +292,18 @@ def bring_back_tables(
     live: Database,
     plan: TablesPlan,
     repair: Callable[[BeforeRows], None] | None = None,
-) -> list[scans.LateKey]:
-    """Within a transaction of `live`, which has to end soon; then come `creation.validate_keys`.
+) -> list[completion.LateWork]:
+    """Within a transaction of `live`, which has to end soon; then comes `completion.complete`.
 
-    The `repair` of other rows precedes whatever reads them. It may be rolled back and called again.
+    The `repair` of other rows may be rolled back and called again. It locks them, so no large table
+    is read after it: materialized views, which may show those rows, are refreshed after the commit.
     """
     creator = creation.Creator(live)
-
-    def read() -> None:
-        _refresh_views(creator, live, plan)
-        owners.look_again(live)
-        creator.read_ahead(plan.definitions)
 
     def change_live_tables(before_rows: BeforeRows) -> None:
         if repair:
             repair(before_rows)
-            read()
+            creator.check_doubts()
         for phase in (Phase.ON_LIVE_TABLES, Phase.FOREIGN_KEYS, Phase.EVENT_TRIGGERS):
             _create(creator, plan, phase)
 
@@ -304,9 +311,14 @@ def bring_back_tables(
         owners.look_again(live)
         _fill(creator, copy, old, plan)
         if not repair:
-            read()
+            _refresh_views(creator, plan)
+        owners.look_again(live)
+        creator.read_ahead(plan.definitions, repairs=repair is not None)
         giving_way(copy.leader, live, change_live_tables)
-    return [key for keys in creator.late.values() for key in keys]
+    return [
+        *(completion.refreshing(view.name, view.owner) for view in _filled_views(plan) if repair),
+        *(completion.validating(key) for keys in creator.late.values() for key in keys),
+    ]
 
 
 def _create(creator: creation.Creator, plan: TablesPlan, phase: Phase) -> None:
@@ -336,16 +348,15 @@ def _fill(creator: creation.Creator, copy: OldCopy, old: Database, plan: TablesP
                 creator.run_with_path(one.owner, f"ANALYZE {one.name}")
 
 
-def _refresh_views(creator: creation.Creator, live: Database, plan: TablesPlan) -> None:
+def _filled_views(plan: TablesPlan) -> list[_Relation]:
     """The definitions have each materialized view after those that it reads."""
-    filled = {one.name: one.owner for one in plan.relations if one.kind == "m"}
+    filled = {one.name: one for one in plan.relations if one.kind == "m"}
     names = [one.subject.name for one in plan.definitions if one.entry.kind == "MATERIALIZED VIEW"]
-    with (
-        creation.settings(live, {"row_security": "on"}),
-        owners.computing(live),
-        counting("materialized views to be refreshed", [n for n in names if n in filled]) as each,
-    ):
-        for name in each:
-            with creation.refusing(f"materialized view {name}"):
-                statements = f"REFRESH MATERIALIZED VIEW {name}; ANALYZE {name}"
-                creator.run_with_path(filled[name], statements)
+    return [filled[name] for name in names if name in filled]
+
+
+def _refresh_views(creator: creation.Creator, plan: TablesPlan) -> None:
+    with counting("materialized views to be refreshed", _filled_views(plan)) as views:
+        for view in views:
+            with creation.refusing(f"materialized view {view.name}"):
+                creator.refresh(view.name, view.owner)

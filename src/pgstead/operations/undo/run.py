@@ -21,7 +21,7 @@ from pgstead.clusters.backups.timelines import WHAT_CAN
 from pgstead.clusters.imports.sides import ServerError, Side, literal
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.clusters.undo import databases, tables
-from pgstead.clusters.undo.creation import validate_keys
+from pgstead.clusters.undo.completion import complete
 from pgstead.clusters.undo.old_copy import APPLICATION, COPY, LEADER, UNSEEN, OldCopy, OnMachine
 from pgstead.clusters.undo.reversal import Inexact, database_name, live_session, reversal
 from pgstead.errors import NotReady, Refused, SpecError
@@ -206,7 +206,7 @@ def bring_back(
                 def apply() -> Undone:
                     with live.transaction():
                         late = tables.bring_back_tables(copy, old, live, found)
-                    return replace(plan, warnings=tuple(validate_keys(live, late)))
+                    return replace(plan, warnings=tuple(complete(live, late)))
 
                 return run.finish(plan, apply)
 
