@@ -35,6 +35,7 @@ class Facts:
     `replication_warning` says why PostgreSQL should not replicate between the machines with those
     addresses; None if nothing is known against it.
     `postgresql_mirror` stands for PostgreSQL's apt repository.
+    `port_offset` is added to each port that a machine serves.
     """
 
     platform: str
@@ -58,6 +59,10 @@ class Facts:
         default=lambda _addresses: None, compare=False
     )
     postgresql_mirror: PostgresqlMirror | None = field(default=None, compare=False)
+    port_offset: int = 0
+
+    def port(self, usual: int) -> int:
+        return usual + self.port_offset
 
     def peer_address(self, address: str) -> str:
         """The address at which other servers reach the machine that has this one."""

@@ -54,6 +54,7 @@ from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.modules.ports import with_moved_ports
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.modules.reboot import reboot_software
@@ -130,7 +131,8 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
     resolver = Resolver(stack, context)
     modules = tuple(stack.modules.values())
     _reserve(stack, modules, resolver, context)
-    given = with_inherited(stack, _parsed(stack, modules, resolver), context)
+    given = with_moved_ports(stack, _parsed(stack, modules, resolver), context.facts)
+    given = with_inherited(stack, given, context)
     parsed, tunings = with_tuning(stack, with_fitted_timings(given, context), context)
     parsed, withheld = with_temporary_passwords(parsed, context)
     context = replace(

@@ -22,7 +22,7 @@ from pgstead.machine import (
     directory_of,
     path,
 )
-from pgstead.membership import NUMBERS_PORT
+from pgstead.membership import NUMBERS_PORT, POSTGRES_PORT
 from pgstead.modules.backups.pgbackrest import NOTES, Server, folder_for, passfile
 from pgstead.modules.base import Context
 from pgstead.modules.parts.programs import installed_program
@@ -52,9 +52,11 @@ def monitoring_software(context: Context, server: Server, address: str, clients:
         "tls": path(server.tls),
         "clients": clients,
         "address": address,
-        "port": NUMBERS_PORT,
+        "port": context.facts.port(NUMBERS_PORT),
         "command": call(SERVICE, "--serve"),
     }
+    if context.facts.port_offset:
+        settings["postgres_port"] = context.facts.port(POSTGRES_PORT)
     if not context.unreachable:
         settings["findings"] = path(f"{AGENT_NOTES}/{FINDINGS_NOTE}")
     if context.backups and context.backups.settings.second:
@@ -85,7 +87,7 @@ def monitoring_software(context: Context, server: Server, address: str, clients:
                 call(SERVICE, "--serve"),
                 user="postgres",
                 stop_seconds=5,
-                ready=Probe(NUMBERS_PORT),
+                ready=Probe(context.facts.port(NUMBERS_PORT)),
                 on_change=OnChange.RELOAD,
             ),
         ),

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from pgstead.certificates import KeyPair
-from pgstead.connection import host_port
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +32,9 @@ class Source(Protocol):
     def address(self) -> str:
         """The machine's address."""
 
+    def endpoint(self, port: int) -> str:
+        """The address and the moved port, for a usual port, or for one that its variables name."""
+
     def get(self, variable: str) -> Any:
         """The value of a top level variable, its references resolved; None if not given."""
 
@@ -48,7 +50,7 @@ Output = Callable[[Source], OutputValue]
 
 def endpoint(port: int) -> Output:
     """An output "address:port"."""
-    return lambda source: OutputValue(host_port(source.address, port))
+    return lambda source: OutputValue(source.endpoint(port))
 
 
 COMMON: Mapping[str, Output] = {

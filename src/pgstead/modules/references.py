@@ -12,6 +12,7 @@ from typing import Any
 from pydantic import SecretStr
 
 from pgstead.certificates import KeyPair
+from pgstead.connection import host_port
 from pgstead.errors import SpecError
 from pgstead.modules.base import Context
 from pgstead.modules.outputs import OutputValue
@@ -189,6 +190,9 @@ class _Source:
     @property
     def address(self) -> str:
         return self.resolver.address(self.module)
+
+    def endpoint(self, port: int) -> str:
+        return host_port(self.address, self.context.facts.port(port))
 
     def get(self, variable: str) -> Any:
         return self.resolver.variable(self.module, variable)

@@ -122,7 +122,8 @@ def _hosts(stack: Stack) -> Sequence[Finding]:
     assert settings.kind == "hosts"  # noqa: S101 - `_of_stack` chose by it
     hosts = settings.hosts.items()
     ports = {name: ports_per_host(stack.cluster, one.runs or PARTS) for name, one in hosts}
-    return look(settings, stack.name, ports)
+    moved = {name: [port + settings.port_offset for port in usual] for name, usual in ports.items()}
+    return look(settings, stack.name, moved)
 
 
 def _libvirt(stack: Stack | None = None) -> Sequence[Finding]:

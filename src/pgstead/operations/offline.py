@@ -87,6 +87,7 @@ class _Offline(Session):
             dns_name=known.dns_name,
             private_network=known.private_network,
             host_address=known.host_address,
+            port_offset=known.port_offset,
         )
 
     def read(self, machine: str, path: str) -> None:

@@ -16,6 +16,7 @@ from pgstead.spec.models import Label, Line, Location, Model, Problems, Text, is
 from pgstead.spec.postgresql_mirror import Mirrored
 
 FOLDER = "/var/lib/pgstead"
+MOST_OFFSET = 5000
 ADDRESS_KEYS = ("address", "private_address")
 
 _USER = matching(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}", "must be the name of a user")
@@ -216,6 +217,15 @@ class HostsPlatform(Model):
         description=(
             "Folder on the hosts for everything that pgstead puts there, data too; its disk should"
             " be the fast one."
+        ),
+    )
+    port_offset: int = Field(
+        0,
+        ge=0,
+        le=MOST_OFFSET,
+        description=(
+            "Added to each port that the stack serves, also to those that the file names, so that"
+            " several stacks fit on the same hosts. It cannot be changed once the stack exists."
         ),
     )
     packages: Literal["install", "push"] = Field(

@@ -17,8 +17,6 @@ from dataclasses import replace
 
 from pgstead.agent.backups.server import Server
 
-_SOCKET = ".s.PGSQL.5432"
-
 _IS_UNFIT = r"datname ~ '=|\[|\n'"
 
 _NAME = b"datname::text"
@@ -34,7 +32,7 @@ def with_fit_names(server: Server) -> Iterator[Server]:
         yield server
         return
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(f"{folder}/{_SOCKET}")
+        listener.bind(f"{folder}/.s.PGSQL.{server.port}")
         listener.listen()
         threading.Thread(target=_relay_session, args=(listener, server), daemon=True).start()
         try:
@@ -52,7 +50,7 @@ def _relay_session(listener: socket.socket, server: Server) -> None:
         socket.socket(socket.AF_UNIX) as backend,
     ):
         listener.close()
-        backend.connect(f"{server.sockets}/{_SOCKET}")
+        backend.connect(f"{server.sockets}/.s.PGSQL.{server.port}")
         while True:
             sender = select.select([client, backend], [], [])[0][0]
             message = sender.recv(1 << 16)

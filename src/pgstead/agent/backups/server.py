@@ -86,6 +86,7 @@ class Server:
     at: int | None = None
     zone: str = ""
     blocks_from: int = 0
+    port: int = 5432
 
     def repositories(self) -> list[Server]:
         """This server with each of the stack's repositories, the first one first."""
@@ -112,9 +113,11 @@ class Server:
             "LC_ALL": "C",
             "PGCONNECT_TIMEOUT": "5",
             "PGPASSFILE": self.pgpass,
+            "PGPORT": str(self.port),
             "PGOPTIONS": pgoptions(data_version(self.data), client_encoding=UNCONVERTED),
             "PGBACKREST_PG1_PATH": self.data,
             "PGBACKREST_PG1_SOCKET_PATH": self.sockets,
+            "PGBACKREST_PG1_PORT": str(self.port),
             "PGBACKREST_PG1_USER": self.role,
             REPOSITORY_VARIABLE: self.repository,
         }

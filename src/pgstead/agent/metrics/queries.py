@@ -204,6 +204,7 @@ def _printed_lines(
         "LC_ALL": "C.UTF-8",
         "PGPASSFILE": settings["passwords"],
         "PGHOST": settings["sockets"],
+        "PGPORT": str(settings.get("postgres_port", 5432)),
         "PGUSER": settings["role"],
         "PGDATABASE": "postgres",
         "PGAPPNAME": "pgstead metrics",

@@ -88,13 +88,17 @@ def load_cards(stack: str, folder: str = CARDS) -> list[Card]:
     found = []
     for file in sorted(glob.glob(f"{glob.escape(f'{folder}/{stack}')}/*/{CARD_FILE}")):
         try:
-            said = json.loads(text_of(file))
-            known = {one.name: said[one.name] for one in fields(Card) if one.name in said}
-            peers = [Peer(**one) for one in said["peers"]]
-            found.append(Card(**{**known, "own": Peer(**said["own"]), "peers": peers}))
+            found.append(card_in(text_of(file)))
         except (ValueError, KeyError, TypeError):
             raise Failure(f"{file} is damaged", hint="`pgstead up` puts it back") from None
     return found
+
+
+def card_in(text: str) -> Card:
+    said = json.loads(text)
+    known = {one.name: said[one.name] for one in fields(Card) if one.name in said}
+    peers = [Peer(**one) for one in said["peers"]]
+    return Card(**{**known, "own": Peer(**said["own"]), "peers": peers})
 
 
 def text_of(file: str) -> str:

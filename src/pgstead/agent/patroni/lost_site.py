@@ -17,6 +17,7 @@ import socket
 import sys
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -154,9 +155,12 @@ class SiteGate:
         self.forced = max(timelines, default=0)
 
     def _forced_at(self, host: str) -> int:
-        socket.create_connection((host, self.member.port), _REACH_SECONDS).close()
+        port = self.other.get("port", 5432)
+        socket.create_connection((host, port), _REACH_SECONDS).close()
         login = {"sslrootcert": self.other["ca"], "connect_timeout": str(_ANSWER_SECONDS)}
-        with closing(SqlSession(self.member, host, crowded=True, **login)) as session:
+        with closing(
+            SqlSession(replace(self.member, port=port), host, crowded=True, **login)
+        ) as session:
             if session.rows(_SITE_LEADS) != [["t"]]:
                 return 0
             return last_forced_timeline(LeaderWal.of(session.rows(LEADER_WAL_QUERY)[0]))

@@ -10,7 +10,7 @@ from pgstead.drills.faults.damage import SingleFault, Struck, strike
 from pgstead.drills.faults.repair import RestoreHost
 from pgstead.drills.host import LeaderHost
 from pgstead.errors import Refused
-from pgstead.membership import ETCD_PORT
+from pgstead.membership import ETCD_PORT, EtcdMember
 from pgstead.platforms.faults import BreaksHosts, HostFault
 from pgstead.platforms.guests.roles import served
 
@@ -25,7 +25,8 @@ _DID = {
 def strike_host(cluster: DrilledCluster, host: LeaderHost, how: HostFault) -> Struck:
     breaking = cast("BreaksHosts", cluster.platform.breaking())
     ports = {port for one in cluster.machines.values() for port, _, _ in served(one)}
-    ports.add(ETCD_PORT)  # also of an etcd outside the stack
+    if not any(isinstance(one.membership, EtcdMember) for one in cluster.machines.values()):
+        ports.add(ETCD_PORT)  # of an etcd outside the stack
 
     def act() -> float:
         return breaking.break_host(how, host.machines, ports, host.virtual_ip) - host.ahead

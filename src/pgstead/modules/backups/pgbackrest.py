@@ -21,6 +21,7 @@ from pgstead.machine import (
     directory_of,
     path,
 )
+from pgstead.membership import POSTGRES_PORT
 from pgstead.modules.backups import sftp as ssh
 from pgstead.modules.backups import versions
 from pgstead.modules.base import Backups, Context
@@ -176,7 +177,7 @@ def backup_software(
                 for file in _configuration(context, server, name, backups)
             ),
             passfile(PASSWORDS, server),
-            _program_settings(server, repositories, checks=not context.in_user_data),
+            _program_settings(context, server, repositories),
             *installed_program(context, PROGRAM, SOURCE, verbs=verbs, never=CHECKS),
             _script(context, server, repositories),
         ),
@@ -295,7 +296,9 @@ def access(repository: Repository | None) -> dict[str, str]:
     return {}
 
 
-def _program_settings(server: Server, repositories: Mapping[str, Backups], *, checks: bool) -> File:
+def _program_settings(
+    context: Context, server: Server, repositories: Mapping[str, Backups]
+) -> File:
     """The fields of `agent.backups.server.Server`."""
 
     def of_repository(name: str) -> dict[str, object]:
@@ -306,7 +309,9 @@ def _program_settings(server: Server, repositories: Mapping[str, Backups], *, ch
             "place": repositories[name].place,
             "full": seconds(settings.full),
             "incremental": seconds(settings.incremental),
-            "verify": seconds(settings.verify) if settings.verify and checks else 0,
+            "verify": seconds(settings.verify)
+            if settings.verify and not context.in_user_data
+            else 0,
             **({"at": times[name]} if is_timed else {}),
         }
 
@@ -330,6 +335,7 @@ def _program_settings(server: Server, repositories: Mapping[str, Backups], *, ch
         **of_repository(FIRST),
         **({"zone": rule_of(settings.time_zone)} if settings.time_zone else {}),
         **({"blocks_from": blocks_from} if blocks_from else {}),
+        **({"port": context.facts.port(POSTGRES_PORT)} if context.facts.port_offset else {}),
         **({"api": server.api} if server.api else {}),
     }
     if SECOND in repositories:

@@ -124,7 +124,7 @@ def _etcd(variables: EtcdServer, context: Context, address: str, pair: KeyPair) 
         name="etcd",
         command=(_program(variables, context, "etcd"), "--config-file", path(CONFIGURATION)),
         user="etcd",
-        ready=Probe(ETCD_PORT),
+        ready=Probe(context.facts.port(ETCD_PORT)),
         stagger=STAGGER,
     )
     own = Software(
@@ -205,7 +205,7 @@ def _version(variables: EtcdServer, context: Context) -> str | None:
 def _configuration(variables: EtcdServer, context: Context, address: str) -> str:
     cluster = variables.cluster
     facts = context.facts
-    listen = [_url(one, ETCD_PORT) for one in facts.listen_addresses(address)]
+    listen = [_url(one, facts.port(ETCD_PORT)) for one in facts.listen_addresses(address)]
     if context.facts.alone:
         listen.append(f"https://127.0.0.1:{ETCD_PORT}")
     # The file names the clients' authority only if they need a certificate: with one, etcd
@@ -215,8 +215,8 @@ def _configuration(variables: EtcdServer, context: Context, address: str) -> str
         "conf.yml.j2",
         name=variables.name,
         data=path(DATA),
-        client_url=_url(facts.peer_address(address), ETCD_PORT),
-        peer_url=_url(facts.peer_address(address), ETCD_PEER_PORT),
+        client_url=_url(facts.peer_address(address), facts.port(ETCD_PORT)),
+        peer_url=_url(facts.peer_address(address), facts.port(ETCD_PEER_PORT)),
         listen_client_urls=listen,
         initial_cluster=_initial_cluster(variables, context, address),
         token=cluster.initial_token,
@@ -237,8 +237,8 @@ def _url(address: str, port: int) -> str:
 def _initial_cluster(variables: EtcdServer, context: Context, address: str) -> str:
     members = {member.name: member.ip for member in variables.cluster.initial_members}
     members[variables.name] = address
-    peer = context.facts.peer_address
-    return ",".join(f"{name}={_url(peer(ip), ETCD_PEER_PORT)}" for name, ip in members.items())
+    peer, port = context.facts.peer_address, context.facts.port(ETCD_PEER_PORT)
+    return ",".join(f"{name}={_url(peer(ip), port)}" for name, ip in members.items())
 
 
 def _membership(variables: EtcdServer, context: Context, address: str, pair: KeyPair) -> EtcdMember:
@@ -251,6 +251,8 @@ def _membership(variables: EtcdServer, context: Context, address: str, pair: Key
         name=variables.name,
         address=address,
         operator=tls,
+        client_port=context.facts.port(ETCD_PORT),
+        peer_port=context.facts.port(ETCD_PEER_PORT),
         access=_access(variables, context),
         control=_program(variables, context, "etcdctl"),
         private_address=context.facts.private_address(address),

@@ -145,7 +145,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     venv = None
     if _has_venv(variables, context):
         venv = chosen_venv(context, variables.patroni_version, data.owner, variables.name)
-    service, site = _with_site(_service(variables, venv), variables, context)
+    service, site = _with_site(_service(variables, context, venv), variables, context)
     software = combine(
         _packages(variables, context, major, venv),
         locale_software(context, locale, LOCALE),
@@ -167,7 +167,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         way_back_software(context, server) if fallback else Software(),
         backup_software(
             context,
-            replace(server, api=_own_api(peer, tls)) if context.other_site else server,
+            replace(server, api=_own_api(peer, tls, context)) if context.other_site else server,
             install=variables.install_dependencies,
             source=variables.package_source,
             major=major.runs,
@@ -316,6 +316,7 @@ def other_site_settings(
     return {
         "name": context.other_site.name,
         "hosts": context.other_site.hosts,
+        **({} if (port := context.other_site.port) == PORT else {"port": port}),
         "ca": credentials(variables, context, address).paths["sites_ca"],
         "closed_hba": _hba(variables, closed, address),
     }
@@ -420,10 +421,10 @@ def _never_leading(variables: PatroniServer) -> Software:
     return Software(files=(file,))
 
 
-def _own_api(address: str, tls: Credentials) -> tuple[str, ...]:
+def _own_api(address: str, tls: Credentials, context: Context) -> tuple[str, ...]:
     """The URL of the member's Patroni, and the files with which its own programs ask it."""
     client = (tls.paths[name] or "" for name in ("ca", "client_certificate", "client_key"))
-    return (f"https://{host_port(address, API_PORT)}", *client)
+    return (f"https://{host_port(address, context.facts.port(API_PORT))}", *client)
 
 
 def _directories(context: Context) -> tuple[Directory, ...]:
@@ -492,11 +493,12 @@ def _local_values(
 ) -> dict[str, object]:
     patroni, listen = variables.patroni, context.facts.listen_addresses(address)
     peer = context.facts.peer_address(address)
+    api_port, port = context.facts.port(API_PORT), context.facts.port(PORT)
     return {
-        "api": host_port(peer, API_PORT),
-        "api_listen": host_port(_one_for_all(listen), API_PORT),
-        "server": host_port(peer, PORT),
-        "server_listen": f"{','.join(map(bracketed, listen))}:{PORT}",
+        "api": host_port(peer, api_port),
+        "api_listen": host_port(_one_for_all(listen), api_port),
+        "server": host_port(peer, port),
+        "server_listen": f"{','.join(map(bracketed, listen))}:{port}",
         "etcd_endpoints": etcd_endpoints(variables, context),
         "tls": tls.paths,
         "etcd": variables.etcd,
@@ -589,7 +591,7 @@ def _users(variables: PatroniServer) -> list[tuple[str, str, str]]:
     return [(kinds[role.name], role.name, unambiguous(role.password)) for role in roles]
 
 
-def _service(variables: PatroniServer, venv: Venv | None) -> Service:
+def _service(variables: PatroniServer, context: Context, venv: Venv | None) -> Service:
     program = path(f"{venv.folder}/bin/patroni") if venv else binary("patroni")
     service = Service(
         name="patroni",
@@ -598,7 +600,7 @@ def _service(variables: PatroniServer, venv: Venv | None) -> Service:
         environment={"LANG": "C.UTF-8", "PYTHONUNBUFFERED": "1"},
         reload_signal="HUP",
         stop_seconds=60,
-        ready=Probe(API_PORT),
+        ready=Probe(context.facts.port(API_PORT)),
         stagger=STAGGER,
         # As in Patroni's own unit: PostgreSQL keeps running while Patroni is down for a moment.
         spares_children=True,
@@ -650,10 +652,10 @@ def _membership(
         operator=tls.operator,
         settings=dynamic(variables, archives=context.backups is not None, other=context.other_site),
         access=access(variables, context),
-        api_port=API_PORT,
-        port=PORT,
+        api_port=context.facts.port(API_PORT),
+        port=context.facts.port(PORT),
         client=variables.postgres.client.options,
-        numbers_port=NUMBERS_PORT if variables.metrics else None,
+        numbers_port=context.facts.port(NUMBERS_PORT) if variables.metrics else None,
         sync_path=DATA if variables.patroni.bootstrap_without_sync else None,
         never_leads=variables.patroni.never_leads,
         own_parameters=context.own_parameters.get(variables.name, {}),

@@ -326,7 +326,8 @@ def _configuration(
     if virtual_address is not None:  # which another machine may have at the moment
         addresses.append((virtual_address, " transparent"))
     verified = f"verify required ca-file {ca} crt {client}"
-    check_server, read_downinter = f"check check-ssl port {API_PORT} {verified}", ""
+    api_port = context.facts.port(API_PORT)
+    check_server, read_downinter = f"check check-ssl port {api_port} {verified}", ""
     if context.is_current:
         check_server += f" {RESUMED}"
         if haproxy.timings.downinter < haproxy.timings.inter:
@@ -345,6 +346,8 @@ def _configuration(
         peer=lambda member: bracketed(context.facts.peer_address(member)),
         log_format="iso" if context.facts.shares_kernel else "raw",  # a journal adds the time
         haproxy=haproxy,
+        postgres_port=context.facts.port(POSTGRES_PORT),
+        api_port=api_port,
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         script=path(RELOAD),
@@ -370,7 +373,7 @@ def _configuration(
         ask_server=f"ssl {verified}",
         ask_etcd=f"ssl verify required ca-file {haproxy_word(internal)} crt {client}",
         pages=[
-            (page, host_port(context.facts.peer_address(ip), port))
+            (page, host_port(context.facts.peer_address(ip), context.facts.port(port)))
             for page, ip, port in _pages(haproxy)
         ],
         known=_digest(haproxy.metrics) if haproxy.metrics else "",
@@ -497,7 +500,7 @@ def cautions(variables: PostgresLoadBalancer, context: Context) -> Iterator[str]
 def _primary(source: Source) -> OutputValue:
     """The endpoint that leads to the primary."""
     haproxy = source.get("haproxy") or {}
-    return OutputValue(host_port(source.address, haproxy.get("port", POSTGRES_PORT)))
+    return OutputValue(source.endpoint(haproxy.get("port", POSTGRES_PORT)))
 
 
 def _read_only(source: Source) -> OutputValue:
@@ -505,7 +508,7 @@ def _read_only(source: Source) -> OutputValue:
     read_only = (source.get("haproxy") or {}).get("read_only") or {}
     if not read_only.get("enabled", False):
         return OutputValue(None)
-    return OutputValue(host_port(source.address, read_only.get("port", READ_ONLY_PORT)))
+    return OutputValue(source.endpoint(read_only.get("port", READ_ONLY_PORT)))
 
 
 def _virtual_ip(source: Source) -> OutputValue:

@@ -68,7 +68,7 @@ def virtual_ip_software(
         # With a prefix, the address's short lifetime would become that of the host's IPv6 route.
         virtual_ip=as_network(virtual) if six else variables.virtual_ip,
         six=six,
-        router=_router(virtual),
+        router=router_id(virtual),
         priority=max(FIRST - STEP * context.virtual_ips[virtual].index(address), 1),
         interface=path(f"{RUN}/interface.conf"),
         check=_for_keepalived("check"),
@@ -133,7 +133,7 @@ def _patience(checks: Checks) -> float:
     return 1.0 + max(seconds(one) for one in pauses if one)
 
 
-def _router(virtual: str) -> int:
+def router_id(virtual: str) -> int:
     """The id of the group in VRRP, 1 to 255.
 
     By the address, it differs from those of other stacks in the same network.

@@ -45,7 +45,6 @@ renamed."""
 DATA = f"{HOME}/data"
 SOCKETS = "/run/postgresql"
 PORT = 5432
-PROBE = Probe(PORT)
 
 
 def file(place: str, on_change: OnChange, **values: object) -> File:
@@ -61,7 +60,7 @@ def file(place: str, on_change: OnChange, **values: object) -> File:
     )
 
 
-def service(command: tuple[str, ...], *, user: str, ready: Probe = PROBE) -> Service:
+def service(command: tuple[str, ...], *, user: str, ready: Probe) -> Service:
     """INT is PostgreSQL's fast shutdown: sessions are ended, nothing is lost."""
     return Service(
         name="postgres",
@@ -87,7 +86,7 @@ def from_packages(
     """Packages of that version, configuration, data folder and service."""
     check_parameters(context, variables.parameters, ("postgres_params",))
     command = (binary("postgres"), "-D", path(DATA), "-c", f"config_file={path(CONFIGURATION)}")
-    server = service(command, user="postgres")
+    server = service(command, user="postgres", ready=Probe(context.facts.port(PORT)))
     extensions = wanted_extensions(variables.extensions, variables.databases)
     packages = (major.package, *extension_packages(context, extensions, major.runs))
     source, install = variables.package_source, variables.install_dependencies
@@ -127,6 +126,7 @@ def _files(
         "hba": path(HBA),
         "ident": path(f"{DATA}/pg_ident.conf"),
         "sockets": path(SOCKETS),
+        "port": context.facts.port(PORT),
     }
     return (
         file(CONFIGURATION, OnChange.RESTART, **places, address=address, parameters=restart),

@@ -153,7 +153,7 @@ def _pooler(
     hosts = (address, *variables.domains)
     return pooler_software(
         variables.pooler,
-        (address, PORT),
+        (address, context.facts.port(PORT)),
         issue(context, variables, "pooler", common_name=variables.name, hosts=hosts, server=True),
         listen=address,
         password=_pooler_password(variables, context),
@@ -194,7 +194,7 @@ def _membership(
             context,
             f"postgres.{variables.name}",
         ),
-        port=PORT,
+        port=context.facts.port(PORT),
         # An image's server has them on its command line, and does not start with a wrong one.
         parameters={} if contained else variables.parameters,
         logical=variables.logical,

@@ -40,7 +40,7 @@ from pgstead.spec.nearest import did_you_mean
 from pgstead.waiting import in_background, wait
 
 PORT = PREVIEW_PORT
-"""Where the copy listens, on the address of the server that it is beside."""
+"""Where the copy listens without a `port_offset`, on the address of the server beside it."""
 
 NOTE = f"{NOTES}/preview"
 """Is there while the copy is open. A minute after its last touch, the copy is removed."""
@@ -103,7 +103,7 @@ def previewed(
             login = copy.login
             write_file(session.client_folder / "ca.crt", login.ca)
             connection = Connection(
-                Endpoint([(login.host, PORT)]),
+                Endpoint([(login.host, login.port)]),
                 login.user,
                 database or "postgres",
                 session.client_folder / "ca.crt",
@@ -163,27 +163,28 @@ def _copy_on(
     target, machine = only_target(session, planned.target), planned.machine
     found = postgres_of(session, target)
     (address, _, ca), role = found.servers[machine], found.access.superuser
+    port = session.facts.port(PORT)
     if request:  # a user may reach a preview by other ways
-        _check_port(machine, address)
+        _check_port(machine, address, port)
     push_passwords(session, target, machine, planned.dropping)
     say(f"restoring {planned.goal} beside the data of {machine}")
     with _from_source(session, planned) as reads:
-        request = {**request_of(planned), **request, "address": address, "port": PORT}
+        request = {**request_of(planned), **request, "address": address, "port": port}
         with opened(session.platform, machine, request, reads, say) as report:
-            login = Login(address, PORT, role.name, role.password, ca)
+            login = Login(address, port, role.name, role.password, ca)
             yield OpenCopy(machine, login, report["here"])
 
 
-def _check_port(machine: str, address: str) -> None:
+def _check_port(machine: str, address: str, port: int) -> None:
     """Nothing listens yet, so a refusal is the right answer. A firewall gives another, or none."""
     try:
-        socket.create_connection((address, PORT), _PORT_SECONDS).close()
+        socket.create_connection((address, port), _PORT_SECONDS).close()
     except ConnectionError:
         pass
     except OSError:
         raise Unreachable(
-            f"this computer cannot reach port {PORT} of {machine}, where the copy would listen",
-            hint=f"open that port of {address} in the firewall, as port 5432 is",
+            f"this computer cannot reach port {port} of {machine}, where the copy would listen",
+            hint=f"open that port of {address} in the firewall, as that of PostgreSQL is",
         ) from None
 
 

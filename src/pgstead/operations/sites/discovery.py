@@ -141,6 +141,7 @@ def describe(session: Session) -> OtherSite:
     return OtherSite(
         session.stack.name,
         tuple(one.address for one in machines),
+        scope.first.port,
         ca=scope.first.operator.ca,
         slot=SITE_SLOT,
         stack_id=session.state.stack_id,

@@ -25,7 +25,7 @@ from pgstead.clusters.undo.completion import complete
 from pgstead.clusters.undo.old_copy import APPLICATION, COPY, LEADER, UNSEEN, OldCopy, OnMachine
 from pgstead.clusters.undo.reversal import Inexact, database_name, live_session, reversal
 from pgstead.errors import NotReady, Refused, SpecError
-from pgstead.operations.backups.preview import PORT, OpenCopy, copy_of_database, spare_copy
+from pgstead.operations.backups.preview import OpenCopy, copy_of_database, spare_copy
 from pgstead.operations.backups.restore_plan import Wanted, flush, make_plan
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.command_records import record_command
@@ -250,12 +250,13 @@ def _old_copy(run: _Run, opened: OpenCopy) -> OldCopy:
 
     copy, authority = side(COPY, opened.login), f"{here['folder']}/leader.crt"
     leader = {"host": here["sockets"], "user": login.user, "passfile": here["passfile"]}
+    leader["port"] = str(login.port)
     if machine != opened.machine:
         with copy.database("postgres") as server:
             lines = literal(login.ca.splitlines())
             server.rows(f"COPY (SELECT unnest({lines}::text[])) TO {literal(authority)}")
-        leader |= {"host": session.machine(machine).peer_address, "port": str(login.port)}
+        leader |= {"host": session.machine(machine).peer_address}
         leader |= {"sslmode": "verify-full", "sslrootcert": authority, "connect_timeout": "15"}
         leader |= {"keepalives_idle": "10", "keepalives_interval": "5", "tcp_user_timeout": "60000"}
-    on_machine = OnMachine(here["programs"], here["folder"], PORT, login.user, leader)
+    on_machine = OnMachine(here["programs"], here["folder"], opened.login.port, login.user, leader)
     return OldCopy(copy, side(LEADER, login), on_machine, session.platform, opened.machine)

@@ -198,7 +198,7 @@ class Members:
             "new": self._programs(self.note.new),
             "data": path(data),
             "sockets": path(SOCKETS),
-            "port": PORT,
+            "port": session.facts.port(PORT),
             "user": self.access.superuser.name,
             "pgbackrest": binary("pgbackrest") if has_backups(session.machine(machine)) else "",
             **more,

@@ -12,7 +12,7 @@ from typing import Any
 from pgstead.agent.services.states import ServiceState
 from pgstead.deadline import Question
 from pgstead.engine.resource import Recorded
-from pgstead.errors import PlatformError
+from pgstead.errors import PlatformError, SpecError
 from pgstead.machine import File, Machine
 from pgstead.platforms.guests.attributes import KIND
 from pgstead.platforms.guests.installation import OFFLINE
@@ -96,10 +96,22 @@ class Deployment:
             "base": self.settings.folder,
             "data": [one.path for one in machine.software.directories if one.data],
             **({"postgresql": machine.postgresql} if machine.postgresql else {}),
+            **({"port_offset": offset} if (offset := self.settings.port_offset) else {}),
             **({"ssh": login.ssh} if login.ssh else {}),
             **({"dns_name": known.name} if known.name else {}),
             **({"private_address": known.private_address} if known.private_address else {}),
         }
+
+    def port_offset(self) -> int:
+        """Raises `SpecError` if it has changed: other ports may be those of another stack."""
+        wanted = self.settings.port_offset
+        for record in self.recorded().values():
+            if "host" in record.place and (made := record.place.get("port_offset", 0)) != wanted:
+                raise SpecError(
+                    f"is {wanted}, but the stack has {made}, and its ports cannot change",
+                    hint=f"set it to {made} again",
+                ).about("platform.port_offset")
+        return wanted
 
     def login(self, host: str) -> HostLogin:
         """How to log in to a host of the stack file."""

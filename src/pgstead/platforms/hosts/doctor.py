@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache, partial
 
 from pgstead import agent, programs
 from pgstead.agent.common.units import format_size
@@ -16,6 +17,7 @@ from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.hosts import preflight
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.kernel import kernel_findings
+from pgstead.platforms.hosts.ports import offset_advice
 from pgstead.platforms.hosts.systems import Systems, mixed_architectures
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.layout import running
@@ -148,6 +150,7 @@ def _between(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> Iter
     except PgsteadError as error:
         yield Finding("ports", False, error.message, hint=error.hint)
         return
+    advice = cache(partial(offset_advice, deployment, ports))
     known = {host: deployment.network.of(host) for host in looks}
     addresses = {one.address: host for host, one in known.items()}
     private = ((one.private_address, host) for host, one in known.items())
@@ -161,7 +164,7 @@ def _between(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> Iter
             hint = f"on {host}: apt-get install {package}"
             yield Finding(f"{host}: {program}", False, "not installed", hint=hint)
         for port, who in seen.listeners.items():
-            hint = "stop it, or have pgstead use another port or host"
+            hint = f"stop it, or {advice()}"
             yield Finding(f"{host}: port {port}", False, f"used by {who}", hint=hint)
         for words, hint in seen.address_problems():
             yield Finding(f"{host}: address", False, words, hint=hint)

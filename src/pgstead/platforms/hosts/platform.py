@@ -16,7 +16,16 @@ from pgstead.modules.base import Facts
 from pgstead.parallel import for_each, together
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
-from pgstead.platforms.hosts import disks, observe, placement, preflight, processes, steps, systems
+from pgstead.platforms.hosts import (
+    disks,
+    observe,
+    placement,
+    preflight,
+    processes,
+    steps,
+    systems,
+    virtual_ips,
+)
 from pgstead.platforms.hosts.capacity import capacity_of
 from pgstead.platforms.hosts.deployment import Deployment, MachineReach
 from pgstead.platforms.hosts.faults import HostBreaking
@@ -74,6 +83,7 @@ class HostsPlatform:
             host_address=self._address_of,
             postgresql_mirror=self.deployment.settings.postgresql_mirror,
             replication_warning=self._replication_warning,
+            port_offset=self.deployment.port_offset(),
         )
 
     def _replication_warning(self, addresses: Collection[str]) -> str | None:
@@ -104,7 +114,9 @@ class HostsPlatform:
             self._unfit, {name: one for name, one in new.items() if name not in refused}
         )
         refused = {**unfit, **refused}
-        return tuple(self._resource(one, digest, refused.get(one.name, ())) for one in there)
+        made = [self._resource(one, digest, refused.get(one.name, ())) for one in there]
+        in_use = virtual_ips.refusals(deployment, made)
+        return tuple(replace(one, refused=in_use.get(one.body.name, one.refused)) for one in made)
 
     def capacity(self, machine: Machine) -> Capacity:
         """What its host has."""

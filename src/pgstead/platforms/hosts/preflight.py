@@ -6,9 +6,10 @@ Apart from the hosts' addresses, only machines that are not there yet are looked
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache, partial
 
 from pgstead import agent
 from pgstead.agent.hosts.check_ports import OTHER_STACK
@@ -27,6 +28,8 @@ from pgstead.modules.parts.software import numbers
 from pgstead.parallel import for_each
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.neighbours import neighbours_on
+from pgstead.platforms.hosts.ports import needed_ports, offset_advice
 from pgstead.platforms.hosts.systems import ANYWHERE, Systems
 
 SECONDS = 60.0
@@ -93,11 +96,12 @@ def refusals(
     ports = ports_of(deployment, machines)
     wanted = ports_of(deployment, new)
     looks = look(deployment, ports)
+    advice = cache(partial(offset_advice, deployment, needed_ports(deployment, machines)))
     found: dict[str, tuple[str, ...]] = {}
     for machine in new:
         host = deployment.host_at(machine.address)
         reasons = (
-            *_reasons(deployment, looks, host, machine, wanted),
+            *_reasons(deployment, looks, host, machine, wanted, advice=advice),
             *_sorting(deployment, known, machines, machine),
             *_etcd_on_arm(known, host, machine),
         )
@@ -170,6 +174,8 @@ def _reasons(
     host: str,
     machine: Machine,
     wanted: Mapping[str, Sequence[int]],
+    *,
+    advice: Callable[[], str],
 ) -> Iterator[str]:
     own = sorted({port for port, _, _ in served(machine)} & set(wanted[host]))
     for name in looks[host].lacking:
@@ -186,15 +192,12 @@ def _reasons(
             if port in {taken for taken, _, _ in served(other)}:
                 yield f"{other.name} has port {port} of host {host} too: give one of them another"
         if user := looks[host].listeners.get(port):
-            advice = "correct `name` if you mean that one" if OTHER_STACK in user else "stop it"
-            yield (
-                f"port {port} of host {host} is used by {user}: {advice}, or choose another port"
-                " or host"
-            )
+            way = "correct `name` if you mean that one" if OTHER_STACK in user else "stop it"
+            yield f"port {port} of host {host} is used by {user}: {way}, or {advice()}"
     for peer in looks:
         yield from _closed(deployment, looks, peer, host, own)
         # The new machines of that host name their own ports.
-        running = set(BETWEEN_SERVERS).difference(wanted.get(peer, ()))
+        running = _between_servers(deployment).difference(wanted.get(peer, ()))
         yield from _closed(deployment, looks, host, peer, running)
 
 
@@ -215,6 +218,10 @@ def _closed(
             )
 
 
+def _between_servers(deployment: Deployment) -> set[int]:
+    return {port + deployment.settings.port_offset for port in BETWEEN_SERVERS}
+
+
 def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:
     """The ports that those machines serve, by host."""
     found: dict[str, set[int]] = {}
@@ -233,7 +240,9 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
         public, private = addresses[host].address, addresses[host].private_address
         found: dict[str, list[int]] = {one: [] for one in (public, private) if one}
         for port in ports[host]:
-            found[private if private and port in BETWEEN_SERVERS else public].append(port)
+            found[private if private and port in _between_servers(deployment) else public].append(
+                port
+            )
         return found
 
     def ask(host: str) -> HostReport:
@@ -250,6 +259,12 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
         done = way.run(agent.command("hosts/check_ports.py", json.dumps(asked)), timeout=SECONDS)
         told = json.loads(done.check(f"host {host} cannot be checked").stdout)
         listeners = {int(port): str(who) for port, who in told["listeners"].items()}
+        reserved = {
+            port: f"{OTHER_STACK}{other.stack}"
+            for other in neighbours_on(deployment, host)
+            for port in other.ports
+        }
+        listeners |= {port: reserved[port] for port in ports[host] if port in reserved}
         own, absent = addresses[host], tuple(told["absent"])
         peer = own.private_address or own.address
         # Stacks on secondary IPv4 addresses have always been let through.

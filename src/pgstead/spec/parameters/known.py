@@ -69,7 +69,7 @@ FIXED: Mapping[str, Fixed] = MappingProxyType(
         "hba_file": Fixed("server", "use cluster.postgres.pg_hba"),
         "ident_file": _PLACE,
         "listen_addresses": _PLACE,
-        "port": Fixed("server", "servers listen on 5432"),
+        "port": Fixed("server", "servers listen on 5432, plus platform.port_offset"),
         "unix_socket_directories": _PLACE,
         "ssl": _TLS,
         "ssl_ca_file": _TLS,
