@@ -73,7 +73,7 @@ def test_no_usual_port_is_left(stack: dict[str, Any]) -> None:
         ]
         settings = [file for file in after.software.files if not is_program(file)]
         lines = [line for file in settings for line in file.content.splitlines()]
-        assert [line for line in lines if USUAL.search(line) and "-----" not in line] == []
+        assert [line for line in lines if USUAL.search(line) and "ulimit" not in line] == []
     outputs = [str(one.value) for each in moved.outputs.values() for one in each.values()]
     assert [value for value in outputs if re.search(f":{USUAL.pattern}", value)] == []
 
