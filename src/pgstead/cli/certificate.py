@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
+from pgstead.cli.arguments import DEFAULT_FILE, Cluster, Output, StackFile
 from pgstead.cli.terminal import Format, print_json, telling, warn
 
 
@@ -26,6 +26,7 @@ def certificate(
             help="For Patroni's API, etcd and the statistics instead. It controls the cluster.",
         ),
     ] = False,
+    cluster: Cluster = None,
     folder: Annotated[
         Path, typer.Option("--output", "-o", metavar="FOLDER", help="Where to write the files.")
     ] = Path(),
@@ -48,18 +49,22 @@ def certificate(
 
     if operator == (role is not None):
         raise typer.BadParameter("give either --role ROLE or --operator")
+    if cluster is not None and not operator:
+        raise typer.BadParameter("--cluster is only for --operator")
     with telling():
         if role is None:
-            made = for_operator(file, folder, days=days, overwrite=overwrite)
+            made = for_operator(file, folder, days=days, overwrite=overwrite, cluster=cluster)
         else:
             made = for_role(file, role, folder, days=days, database=database, overwrite=overwrite)
     warn(made.warnings)
     files = {"key": str(made.key), "certificate": str(made.certificate), "ca": str(made.ca)}
     if form is Format.JSON:
-        print_json({"role": role, **files, "expires": made.expires.isoformat(), "uri": made.uri})
+        uris = {"uri": made.uri, "uri_with_timeouts": made.uri_with_timeouts}
+        print_json({"role": role, **files, "expires": made.expires.isoformat(), **uris})
         return
     curl = ("curl", "--cacert", files["ca"], "--cert", files["certificate"], "--key", files["key"])
     typer.echo(f"Certificate of {role or 'an operator'}, valid until {made.expires:%F %R} UTC:")
     for what, place in files.items():
         typer.echo(f"  {what:<13}{place}")
-    typer.echo(f"Connect with:\n  {shlex.join((*(curl if operator else ('psql',)), made.uri))}")
+    client = curl if operator else ("psql",)
+    typer.echo(f"Connect with:\n  {shlex.join((*client, made.uri_with_timeouts))}")

@@ -123,8 +123,9 @@ def scrape_configuration(session: Session) -> str:
         session.use_running()
     wanted = pages(session)
     folder = session.client_folder.absolute()
-    authority, password = folder / "ca.crt", folder / "metrics.password"
-    write_private(authority, _authority(session))
+    name, trusted = _authorities(session, wanted)
+    authority, password = folder / name, folder / "metrics.password"
+    write_private(authority, trusted)
     write_private(password, session.materials.password(METRICS_PASSWORD))
     job = {
         "job_name": session.stack.name,
@@ -150,9 +151,15 @@ def scrape_configuration(session: Session) -> str:
     return _about(authority, password) + yaml.safe_dump({"scrape_configs": [job]}, sort_keys=False)
 
 
-def _authority(session: Session) -> str:
+def _authorities(session: Session, wanted: tuple[Page, ...]) -> tuple[str, str]:
+    """A file's name, and the certificates of the authorities of all load balancers that are asked.
+
+    Connection strings name `ca.crt` too, so that file is used only where it is PostgreSQL's.
+    """
+    trusted = "".join(dict.fromkeys(page.balancer.operator.ca for page in wanted))
     members = (one.membership for one in session.machines)
-    return next(one.operator.ca for one in members if isinstance(one, PatroniMember))
+    of_postgres = {one.operator.ca for one in members if isinstance(one, PatroniMember)}
+    return "ca.crt" if of_postgres == {trusted} else "metrics-ca.crt", trusted
 
 
 def _about(authority: Path, password: Path) -> str:

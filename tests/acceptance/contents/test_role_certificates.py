@@ -94,7 +94,7 @@ def opened(stack: Stack, pair: Pair) -> set[str]:
 @pytest.mark.harmless
 def test_a_roles_certificate_opens_only_postgresql(stack: Stack, role: str) -> None:
     issued = issue(stack, "--role", role, "--output", f"for {role}", "--days", "30")
-    assert user(issued["uri"]) == role
+    assert user(issued["uri"]) == user(issued["uri_with_timeouts"]) == role
     assert stat.S_IMODE(Path(issued["key"]).stat().st_mode) == 0o600
     said = read(Path(issued["certificate"]).read_text())
     assert (said.client, said.server, said.not_after.isoformat()) == (

@@ -10,10 +10,12 @@ from pathlib import Path
 from urllib.parse import quote
 
 from pgstead.certificates import CertificateRequest, KeyPair, read
-from pgstead.connection import Connection, Target, host_port
+from pgstead.connection import Target, host_port
+from pgstead.drivers import Driver, connection_string
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.patroni_server.credentials import is_etcd_apart
+from pgstead.operations.cluster_choice import chosen_cluster
 from pgstead.operations.connect.endpoints import by_name, connections
 from pgstead.operations.session import Session, open_session
 
@@ -24,7 +26,8 @@ DAYS = 365
 class Issued:
     """The files of a new certificate, and where to use it. An operator's has no `role`.
 
-    `uri` is for libpq, or that of Patroni's API for an operator.
+    `uri` is for libpq, or that of Patroni's API for an operator. `uri_with_timeouts` is
+    the same, with the timeouts by which libpq leaves a dead host.
     """
 
     role: str | None
@@ -34,6 +37,7 @@ class Issued:
     expires: datetime
     uri: str
     warnings: tuple[str, ...] = ()
+    uri_with_timeouts: str = ""
 
 
 def for_role(
@@ -58,35 +62,71 @@ def for_role(
         pair = _sign(session, role, days, trusted)
         issued = _write(replace(pair, ca=trusted), folder, role, overwrite=overwrite)
         warnings = (*session.materials.warnings(), *_without_rule(session, role))
-        return replace(issued, uri=_uri(by_name(session, connection), issued), warnings=warnings)
+        named = replace(by_name(session, connection), ca=issued.ca)
+        for_libpq = connection_string(named, Driver.LIBPQ, with_password=False)
+        return replace(
+            issued,
+            uri=_with_certificate(named.uri(), issued),
+            uri_with_timeouts=_with_certificate(for_libpq, issued),
+            warnings=warnings,
+        )
 
 
-def for_operator(file: Path, folder: Path, *, days: int = DAYS, overwrite: bool = False) -> Issued:
+def for_operator(
+    file: Path,
+    folder: Path,
+    *,
+    days: int = DAYS,
+    overwrite: bool = False,
+    cluster: str | None = None,
+) -> Issued:
     """Write a key and a certificate for Patroni's API, etcd and HAProxy's statistics.
 
-    Raises as `for_role` does, and `SpecError` for a stack without Patroni.
+    Raises as `for_role` does, and `SpecError` for a stack without Patroni, or if its clusters have
+    different authorities and no `cluster` is named.
     """
     with open_session(file) as session:
         session.ownership.must_be_original()
         session.use_running()
-        members = [one.membership for one in session.machines]
-        patroni = next((one for one in members if isinstance(one, PatroniMember)), None)
-        if patroni is None:
-            raise SpecError(
-                f"{session.stack.name} has no Patroni, so it needs no operator's certificate",
-                hint="for PostgreSQL, use --role",
-            )
-        etcd = (one for one in members if isinstance(one, EtcdMember))
-        internal = next((one for one in etcd if one.cluster == patroni.etcd_cluster), patroni)
-        is_apart = is_etcd_apart(session.machines[members.index(patroni)])
-        pair = _sign(session, None, days, (patroni if is_apart else internal).operator.ca)
-        trusted = "".join(dict.fromkeys((patroni.operator.ca, internal.operator.ca)))
+        patroni = _member_of(session, cluster)
+        signing, trusted = _authorities(session, patroni)
+        pair = _sign(session, None, days, signing)
         issued = _write(replace(pair, ca=trusted), folder, None, overwrite=overwrite)
-        return replace(
-            issued,
-            uri=f"https://{host_port(patroni.address, patroni.api_port)}/cluster",
-            warnings=session.materials.warnings(),
+        uri = f"https://{host_port(patroni.address, patroni.api_port)}/cluster"
+        warnings = session.materials.warnings()
+        return replace(issued, uri=uri, uri_with_timeouts=uri, warnings=warnings)
+
+
+def _member_of(session: Session, cluster: str | None) -> PatroniMember:
+    """A member of that cluster; without one, of any, if one certificate opens them all."""
+    scopes = (
+        session.groups.patroni.values()
+        if cluster is None
+        else (chosen_cluster(session, cluster, None),)
+    )
+    members = [next(iter(scope.members.values())) for scope in scopes]
+    if not members:
+        raise SpecError(
+            f"{session.stack.name} has no Patroni, so it needs no operator's certificate",
+            hint="for PostgreSQL, use --role",
         )
+    if len({_authorities(session, member) for member in members}) > 1:
+        raise SpecError(
+            f"the clusters of {session.stack.name} have different certificate authorities:"
+            f" {', '.join(member.scope for member in members)}",
+            hint="name one with --cluster NAME",
+        )
+    return members[0]
+
+
+def _authorities(session: Session, patroni: PatroniMember) -> tuple[str, str]:
+    """The certificates of the authority that signs for its operators, and of its servers' ones."""
+    members = [one.membership for one in session.machines]
+    etcd = (one for one in members if isinstance(one, EtcdMember))
+    internal = next((one for one in etcd if one.cluster == patroni.etcd_cluster), patroni)
+    is_apart = is_etcd_apart(session.machines[members.index(patroni)])
+    trusted = "".join(dict.fromkeys((patroni.operator.ca, internal.operator.ca)))
+    return (patroni if is_apart else internal).operator.ca, trusted
 
 
 def _sign(session: Session, role: str | None, days: int, trusted: str) -> KeyPair:
@@ -139,9 +179,9 @@ def _write(pair: KeyPair, folder: Path, role: str | None, *, overwrite: bool) ->
     return Issued(role, certificate, key, authority, read(pair.certificate).not_after, "")
 
 
-def _uri(connection: Connection, issued: Issued) -> str:
+def _with_certificate(uri: str, issued: Issued) -> str:
     """The role's usual URI, with the certificate in place of its password."""
-    place, _, query = replace(connection, ca=issued.ca).uri().partition("?")
+    place, _, query = uri.partition("?")
     kept = (one for one in query.split("&") if not one.startswith("passfile="))
     files = (f"sslcert={quote(str(issued.certificate))}", f"sslkey={quote(str(issued.key))}")
     return f"{place}?{'&'.join((*kept, *files))}"

@@ -53,7 +53,10 @@ def test_only_a_roles_certificate_is_signed_by_the_stacks_authority(file: Path) 
     role, operator = for_role(file, "ada", file.parent), for_operator(file, file.parent)
     assert (role.warnings, role.ca.read_text()) == ((), OWN.certificate)
     assert signed_by(role.certificate.read_text(), OWN.certificate)
-    assert "passfile" not in role.uri
+    assert "passfile" not in role.uri + role.uri_with_timeouts
+    assert "connect_timeout" not in role.uri
+    assert "connect_timeout=2" in role.uri_with_timeouts
+    assert f"sslcert={role.certificate}" in role.uri_with_timeouts
     assert not signed_by(operator.certificate.read_text(), OWN.certificate)
     assert not signed_by(operators(file), OWN.certificate)
 
