@@ -3,7 +3,7 @@
     stack = pgstead.open("pgstead.yaml")
     print(stack.plan())
     stack.up()
-    psycopg.connect(stack.dsn())
+    psycopg.connect(stack.dsn(driver="libpq"))
 
 The names in `__all__` are the library (docs/library.md), and every later release keeps them.
 All but the errors are loaded when a program first uses one.
@@ -45,6 +45,7 @@ __all__ = [
     "Stack",
     "StateError",
     "Status",
+    "Summary",
     "SwitchedOver",
     "Timeline",
     "Transaction",
@@ -53,6 +54,7 @@ __all__ = [
     "Upgraded",
     "__version__",
     "open",
+    "overview",
 ]
 
 if TYPE_CHECKING:  # a type checker does not see `__getattr__`, so it reports misspelt names

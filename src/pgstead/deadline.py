@@ -202,6 +202,10 @@ class Question[T]:
             raise Expired
         return self._future.result()
 
+    def abandon(self) -> None:
+        """Let its deadline pass now, so that it asks nothing further."""
+        self._deadline.end = now()
+
     def is_done_within(self, seconds: float) -> bool:
         """Whether it ends that soon; if not, it goes on."""
         end = now() + seconds

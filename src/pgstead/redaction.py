@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import threading
 from collections.abc import Iterable, Iterator
 
 from pgstead.agent.common.urls import url_secrets
@@ -23,12 +24,16 @@ _URL_VARIABLE = re.compile(r"_proxy$|^(pip|uv|os)_", re.IGNORECASE)
 _known: list[str] = []
 """The longest first, since a secret may hold another one."""
 
+_adding = threading.Lock()
+"""Several stacks may be opened at once, and each adds its secrets."""
+
 
 def remember(secrets: Iterable[str]) -> None:
     """Remove these values from every text from now on, in any quoted form too."""
     spelled = {one for secret in secrets for one in (secret, unambiguous(secret))}
     new = {form for secret in spelled if len(secret) >= SHORTEST for form in _forms(secret)}
-    _known[:] = sorted(new.union(_known), key=len, reverse=True)
+    with _adding:
+        _known[:] = sorted(new.union(_known), key=len, reverse=True)
 
 
 def remember_urls(texts: Iterable[str]) -> None:

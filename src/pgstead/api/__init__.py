@@ -2,6 +2,7 @@
 
 from pgstead.agent.health.finding import Finding
 from pgstead.api.results import Change, Plan, Status
+from pgstead.api.several_stacks import overview
 from pgstead.api.stack import Stack, open  # noqa: A004 - as `tarfile.open`
 from pgstead.clusters.backups.catalog import Backups
 from pgstead.drills.result import Drilled
@@ -11,6 +12,7 @@ from pgstead.operations.history import Timeline
 from pgstead.operations.imports.run import Imported
 from pgstead.operations.results import Destroyed, MemberStatus, SwitchedOver, Up
 from pgstead.operations.sites.promote import Promoted
+from pgstead.operations.status.overview import Summary
 from pgstead.operations.undo.result import Undone
 from pgstead.operations.undo.search import Transaction
 from pgstead.operations.upgrades.major import Upgraded
@@ -29,6 +31,7 @@ __all__ = [
     "Restored",
     "Stack",
     "Status",
+    "Summary",
     "SwitchedOver",
     "Timeline",
     "Transaction",
@@ -36,4 +39,5 @@ __all__ = [
     "Up",
     "Upgraded",
     "open",
+    "overview",
 ]

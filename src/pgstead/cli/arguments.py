@@ -80,6 +80,13 @@ OptionalStackFile = Annotated[
     ),
 ]
 """For commands that can work without a stack file: they call `find_file` when they need one."""
+StackFiles = Annotated[
+    list[Path] | None,
+    typer.Argument(
+        metavar="[FILE]...",
+        help="The stack files; may be left out where the folder holds only one.",
+    ),
+]
 Output = Annotated[Format, typer.Option("--format", help="How to print the result.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 

@@ -9,17 +9,14 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import find_file
+from pgstead.cli.arguments import StackFiles, find_file
 from pgstead.cli.signals import exit_at_once
 from pgstead.cli.terminal import err
 from pgstead.errors import SpecError
 
 
 def console(
-    files: Annotated[
-        list[Path] | None,
-        typer.Argument(metavar="[FILE]...", help="The stack files; may be left out for one."),
-    ] = None,
+    files: StackFiles = None,
     *,
     port: Annotated[
         int, typer.Option("--port", min=0, max=65535, help="The port to listen on.")

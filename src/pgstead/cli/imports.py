@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 _ENDS = {
     "following": "{}: copied, compared and following. Next: `pgstead import --cut-over`.",
     "copied": "{}: copied. Next: `pgstead import --cut-over` compares, and copies what differs.",
-    "moved": "{}: equal to the source, and open here{}. Point the applications at `pgstead dsn`;"
+    "moved": "{}: equal to the source, and open here{}. Point the applications at"
+    " `pgstead dsn --for DRIVER`;"
     " `pgstead plan` shows where the stack file differs. Later: `pgstead import --finish`, or"
     " `--back`.",
     "returned": "{}: the source has every row, and serves again{}.",

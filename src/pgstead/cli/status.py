@@ -7,18 +7,14 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import (
-    DEFAULT_FILE,
-    Output,
-    StackFile,
-)
+from pgstead.cli.arguments import Output, StackFiles, find_file
 from pgstead.cli.signals import abandon_threads
 from pgstead.cli.terminal import Format, out, print_json, warn
 from pgstead.errors import SpecError
 
 
 def status(
-    file: StackFile = DEFAULT_FILE,
+    files: StackFiles = None,
     *,
     seconds: Annotated[
         float,
@@ -33,6 +29,9 @@ def status(
     watch: Annotated[
         bool, typer.Option("--watch", "-w", help="Keep showing it, as it changes, until Ctrl-C.")
     ] = False,
+    summary: Annotated[
+        bool, typer.Option("--summary", help="Print one line, as for each of several files.")
+    ] = False,
     form: Output = Format.TEXT,
 ) -> int:
     """Show each machine's role, state and replication lag, and what fails applications.
@@ -40,7 +39,19 @@ def status(
     TL is the timeline, disk how full its fullest disk is, cert the days until the first certificate
     expires. Exits with 1 if there is a problem (!), but not for a note. What does not answer in
     time is a problem; --wait gives it longer.
+
+    Several stacks are asked in parallel, and each gets one line: health, leader, version, newest
+    backup and pending patches. The exit code is the highest of theirs.
     """
+    file, *others = files or [find_file()]
+    if others or summary:
+        if watch:
+            raise SpecError(
+                "--watch shows one stack in full", hint="`pgstead console` watches several stacks"
+            )
+        from pgstead.cli.status_overview import show_overview  # noqa: PLC0415 - start-up time
+
+        return show_overview([file, *others], seconds, form)
     if watch:
         if seconds:
             raise SpecError("give one of --wait and --watch")

@@ -72,7 +72,8 @@ class Status:
     `sites` are the one that it follows, or those that follow it. `imports` are sentences about
     an import that goes well. `awaited` are the members without which no standby is promoted.
     `virtual_ips` are the addresses that load balancers share. `facts` are what was judged, as JSON
-    for a bug report; their form may change.
+    for a bug report; their form may change. `patches` are the newer versions in `versions`; unless
+    `patches_checked`, a machine has not told its versions, and there may be more.
     """
 
     name: str
@@ -95,6 +96,8 @@ class Status:
     awaited: tuple[str, ...] = ()
     virtual_ips: tuple[VirtualIp, ...] = ()
     facts: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
+    patches: tuple[str, ...] = ()
+    patches_checked: bool = False
 
     def __post_init__(self) -> None:
         notices = tuple(as_finding(notice, NOTICE) for notice in self.notices)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from pgstead.waiting import wait
@@ -61,6 +63,13 @@ def test_the_leader_is_upgraded_last_and_a_held_package_stays(lab: Lab, stack: S
 
     outdated = "postgres-1, postgres-2, postgres-3: PostgreSQL"
     wait(lambda: outdated in versions(), deadline=120, what="all versions", error=versions)
+
+    def patches() -> str:
+        (summary,) = stack.status("--summary")["stacks"]
+        return ", ".join(summary["patches"]) if summary["patches_checked"] else ""
+
+    pending = wait(patches, deadline=120, what="all versions")
+    assert re.search(r"HAProxy \S+ \(held\).*PostgreSQL [\d.]+", pending), pending
     with unnoticed(stack):
         done = stack.json("upgrade", str(stack.file), "--packages", "--yes")
     assert done["machines"][-1] == leader
@@ -71,3 +80,4 @@ def test_the_leader_is_upgraded_last_and_a_held_package_stays(lab: Lab, stack: S
     assert stack.leader() != leader
     again = stack.json("upgrade", str(stack.file), "--packages", "--yes")
     assert again["machines"] == []
+    assert "PostgreSQL" not in wait(patches, deadline=120, what="all versions")

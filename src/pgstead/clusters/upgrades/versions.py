@@ -283,6 +283,30 @@ def sentences(seen: Mapping[str, Collection[Program]]) -> tuple[str, ...]:
     return tuple(f"{', '.join(machines)}: {words}" for words, machines in found.items())
 
 
+def patches(seen: Mapping[str, Collection[Program]]) -> tuple[str, ...]:
+    """The newer versions that do not run everywhere yet, each once: `PostgreSQL 17.5`."""
+    return tuple(sorted({_patch(one) for found in seen.values() for one in found if _words(one)}))
+
+
+def is_complete(seen: Mapping[str, Collection[Program]], machines: Iterable[Machine]) -> bool:
+    """Whether all that `patches` compares is known, on each of the machines that has programs."""
+
+    def is_known(program: Program) -> bool:
+        # pgBackRest is no server, and the stack file may name Patroni's version. If their
+        # machine's packages could not be read, its PostgreSQL shows that.
+        is_told = program.runs and (program.installed or program.name == PATRONI)
+        return bool(is_told) or program.name == PGBACKREST
+
+    names = [one.name for one in machines if has_programs(one)]
+    return bool(names) and all(name in seen and all(map(is_known, seen[name])) for name in names)
+
+
+def _patch(program: Program) -> str:
+    newer = _short(program.available or program.installed, program.runs or program.installed)
+    state = " (restart)" if program.available is None else " (held)" if program.held else ""
+    return f"{program.name} {newer}{state}"
+
+
 def _words(program: Program) -> str:
     runs = f"{program.name} {program.runs or program.installed}"
     if program.available is not None:

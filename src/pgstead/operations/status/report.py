@@ -177,6 +177,8 @@ def _status(
         awaited=awaited,
         virtual_ips=virtual_ips,
         facts=recorded(facts) if conditions else {},
+        patches=versions.patches(programs),
+        patches_checked=versions.is_complete(programs, session.machines),
     )
     if reported and reported.is_answered():
         report = _with_agents(session, report, reported.answer(), began)
@@ -307,6 +309,8 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
         backups=earlier.backups,
         alerts=earlier.alerts,
         versions=earlier.versions,
+        patches=earlier.patches,
+        patches_checked=earlier.patches_checked,
         lasting=earlier.lasting,
         upgrade=earlier.upgrade,
         postgresql=earlier.postgresql,
