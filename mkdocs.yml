@@ -62,6 +62,7 @@ nav:
       - docs/backup.md
       - docs/undo.md
       - docs/restore.md
+      - docs/staging.md
       - docs/upgrades.md
       - docs/os-upgrade.md
       - docs/import.md

@@ -322,6 +322,7 @@ def _settings() -> Iterator[Section]:
         libvirt,
         openstack,
         settings,
+        staging,
     )
 
     chapter = "The stack"
@@ -330,6 +331,7 @@ def _settings() -> Iterator[Section]:
     )
     yield Section(chapter, "backup", backup.Backup)
     yield Section(chapter, "alerts", alerts.Alerts)
+    yield Section(chapter, "staging", staging.Staging)
     yield Section(chapter, "platform: local", settings.LocalPlatform)
     yield Section(chapter, "platform: hosts", hosts.HostsPlatform)
     yield Section(chapter, "platform: libvirt", libvirt.LibvirtPlatform)

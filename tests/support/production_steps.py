@@ -11,6 +11,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from pgstead.waiting import wait
 from support import lived_in
@@ -28,6 +29,7 @@ from support.production import (
     reconnecting,
 )
 from support.stack import Stack, roles
+from support.staging import staging_copy
 from support.strict_clients import unnoticed
 
 LONGEST_OUTAGE = 15.0
@@ -269,6 +271,30 @@ def a_second_operator_with_an_empty_home_switches_over(production: Production) -
     production.assert_nothing_is_lost()
 
 
+def a_staging_copy_is_masked_and_refreshed_beside_production(production: Production) -> None:
+    """It shares the leader's host."""
+    stack, ledger = production.stack, production.ledger
+    errors, alerts = len(ledger.errors), len(production.hook.posted)
+    host = f"db{stack.leader()[-1]}"
+    mask = {lived_in.DATABASE: "UPDATE secrets SET secret = 'first'; DELETE FROM traps.guarded;"}
+    wait(lambda: catalog(stack)["taken"], deadline=180, what="a backup", interval=(1, 3))
+    with staging_copy(stack, host, mask) as copy:
+        admin = make_conninfo(copy.dsn("--admin", "--with-password"), dbname=lived_in.DATABASE)
+        assert execute(admin, "SELECT DISTINCT secret FROM secrets") == [("first",)]
+        assert execute(admin, "TABLE pg_replication_slots") == []
+        assert execute(admin, "SHOW archive_mode") == [("off",)]
+        password = conninfo_to_dict(production.admin)["password"]
+        with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+            execute(make_conninfo(admin, password=password), "SELECT 1")
+        copy.mask_file(lived_in.DATABASE).write_text("UPDATE secrets SET secret = 'second';")
+        copy.refresh()
+        assert reconnecting(partial(execute, admin, "SELECT DISTINCT secret FROM secrets")) == [
+            ("second",)
+        ]
+    assert (len(ledger.errors), production.hook.posted[alerts:]) == (errors, [])
+    production.assert_nothing_is_lost()
+
+
 HARMLESS = (
     the_pages_commands_end_with_fast_failover,
     status_and_timings_show_the_agents,
@@ -282,3 +308,4 @@ STEPS = (
     a_role_can_do_only_what_its_grants_say,
     a_second_operator_with_an_empty_home_switches_over,
 )
+ON_HOSTS = (*STEPS, a_staging_copy_is_masked_and_refreshed_beside_production)

@@ -65,6 +65,7 @@ from pgstead.operations import (
     validate,
 )
 from pgstead.operations.backups import etcd_restore, restore_elsewhere, restore_request, take
+from pgstead.operations.backups.copy_file import StagingRequest
 from pgstead.operations.backups.preview import previewed
 from pgstead.operations.backups.restore import Restored
 from pgstead.operations.backups.restore_plan import Wanted
@@ -566,10 +567,21 @@ class Stack:
         server: str | None = None,
         repository: Repository | None = None,
         before_transaction: PositiveInt | None = None,
+        staging: bool = False,
+        host: str | None = None,
+        mask: str | Path | Mapping[str, str | Path] | None = None,
+        mask_role: str | None = None,
+        refresh: bool = False,
     ) -> "Stack":  # noqa: UP037 - `public` reads it before the class exists
-        """Restore into a new stack, whose file appears beside this one's. This one is unchanged."""
+        """Restore into a new stack, whose file appears beside this one's. This one is unchanged.
+
+        Each argument from `staging` on makes it a staging copy. `mask` is an SQL file for the
+        application's database, or files by database. `refresh` replaces an existing copy's data.
+        """
+        masks = [("", mask)] if isinstance(mask, str | Path) else list((mask or {}).items())
+        request = StagingRequest.of(host, masks, mask_role, staging=staging, refresh=refresh)
         wanted = self._wanted(to, to_point, before_transaction, server, repository, latest=latest)
-        _reported(restore_elsewhere.copy(self.file, wanted, name, yes, TALK))
+        _reported(restore_elsewhere.copy(self.file, wanted, name, yes, TALK, staging=request))
         return Stack(self.file.with_name(f"{name}.yaml"))
 
     @contextmanager

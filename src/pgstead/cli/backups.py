@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from pgstead.clusters.backups.catalog import Backups
     from pgstead.clusters.backups.etcd_snapshots import Snapshots
+    from pgstead.operations.backups.copy_file import StagingRequest
     from pgstead.operations.backups.restore import Restored
     from pgstead.operations.backups.restore_elsewhere import Talk
     from pgstead.operations.backups.restore_plan import Restoring, Wanted
@@ -286,6 +287,41 @@ def restore(
             " --database, the name that it gets.",
         ),
     ] = None,
+    staging: Annotated[
+        bool,
+        typer.Option(
+            "--staging",
+            help="With --as, make a staging copy: one member, passwords of its own, and no backups."
+            " The next four options imply it.",
+        ),
+    ] = False,
+    host: Annotated[
+        str | None,
+        typer.Option(
+            "--host",
+            metavar="NAME[=ADDRESS]",
+            help="The host of a staging copy: one of the stack file, or another with its address.",
+        ),
+    ] = None,
+    masks: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--mask",
+            metavar="[DATABASE=]FILE",
+            help="SQL that runs before anybody can log in to the staging copy; by default in the"
+            " application's database.",
+        ),
+    ] = None,
+    mask_role: Annotated[
+        str | None,
+        typer.Option(
+            "--mask-role", metavar="ROLE", help="Who runs it; by default the database's owner."
+        ),
+    ] = None,
+    refresh: Annotated[
+        bool,
+        typer.Option("--refresh", help="Replace the data of the staging copy, if it exists."),
+    ] = False,
     lost: Annotated[
         str | None,
         typer.Option(
@@ -321,7 +357,8 @@ def restore(
     but stays in the archive: a later restore can go back to it. Without a target it finishes a
     restore that was interrupted.
     """
-    from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.copy_file import StagingRequest  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415
     from pgstead.operations.backups.restore_request import RestoreRequest  # noqa: PLC0415
 
     def accept(planned: Restoring) -> bool:
@@ -334,8 +371,11 @@ def restore(
     wanted = Wanted(moment, point, server, overwrite, label, repository=repository)
     wanted = replace(wanted, transaction=transaction)
     request = RestoreRequest(file, wanted, latest, lost, clusters or (), passphrase_file)
-    given = request.has_target
-    if look or table is not None or database is not None:
+    given, is_partial = request.has_target, look or table is not None or database is not None
+    files = [_mask_of(word) for word in masks or ()]
+    staged = StagingRequest.of(host, files, mask_role, staging=staging, refresh=refresh)
+    _check_staging(staged, is_whole_copy=copy is not None and not is_partial)
+    if is_partial:
         whole = {
             "--preview": preview,
             "--from": lost,
@@ -359,16 +399,16 @@ def restore(
             "--dry-run needs --table or --database", hint="or answer no to the question"
         )
     with telling():
-        chosen = request.for_machines(beside=preview or bool(copy))
+        chosen = request.for_machines(beside=preview or copy is not None)
         if chosen is None:
             done = request.bring_back(partial(_accept_lost, yes=yes), _talk())
         elif copy is not None:
-            done = _copy(file, chosen, copy, given=given, yes=yes)
+            done = _copy(file, chosen, copy, staged, given=given, yes=yes)
         elif preview and not _look(file, chosen, given=given, yes=yes):
             done = ()
         else:
             done = request.in_place(chosen, accept, _talk())
-    _show_restored(done, form)
+    _show_restored(done, form, file.absolute().with_name(f"{copy}.yaml") if copy else None)
     return 1 if any(one.invalid for one in done) else 0
 
 
@@ -480,7 +520,23 @@ def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
     return preview(file, wanted, look, say=say)
 
 
-def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> tuple[Restored, ...]:
+def _check_staging(staging: StagingRequest | None, *, is_whole_copy: bool) -> None:
+    """Without --as, such a command would restore the original."""
+    if staging and not is_whole_copy:
+        raise SpecError(
+            "the options of a staging copy need --as NAME, without --table, --database and --look"
+        )
+
+
+def _mask_of(word: str) -> tuple[str, str]:
+    """The database and the file; a file's own name may have `=` in it."""
+    database, mark, file = word.partition("=")
+    return (database, file) if mark and not Path(word).is_file() else ("", word)
+
+
+def _copy(
+    file: Path, wanted: Wanted, name: str, staging: StagingRequest | None, *, given: bool, yes: bool
+) -> tuple[Restored, ...]:
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415
     from pgstead.operations.backups.restore_plan import TARGETS  # noqa: PLC0415
@@ -489,8 +545,9 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
         raise SpecError("say what to copy", hint=TARGETS)
 
     def accept(planned: Restoring, new: Path) -> bool:
+        what = f"Replace all data in {new}" if new.exists() else f"Make a new stack, {new},"
         err().print(
-            f"Make a new stack, {new}, with the data of {planned.target} at {planned.goal}:"
+            f"{what} with the data of {planned.target} at {planned.goal}:"
             f" {format_size(planned.size)} from the backup of {shown(planned.backup_end)}, then"
             f" WAL of timeline {planned.timeline_number}. That takes about {_span(planned.seconds)}"
             " once its machines are there."
@@ -499,7 +556,7 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
             err().print(f"Not copied: {one}")
         return confirm(f"{planned.target} is not changed. Continue?", yes=yes)
 
-    done = restore_elsewhere.copy(file, wanted, name, accept, _talk())
+    done = restore_elsewhere.copy(file, wanted, name, accept, _talk(), staging=staging)
     if done:
         new = file.with_name(f"{name}.yaml")
         err().print(
@@ -530,7 +587,7 @@ def _talk() -> Talk:
     return Talk(asking, say, stopping)
 
 
-def _show_restored(done: Sequence[Restored], form: Format) -> None:
+def _show_restored(done: Sequence[Restored], form: Format, copy: Path | None = None) -> None:
     from pgstead.operations.backups.restore_request import invalid_databases, warnings  # noqa: PLC0415
 
     for one in done:
@@ -538,7 +595,7 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
         for error in invalid_databases(one):
             say(f"error: {error.message}\nhint: {error.hint}")
     if form is Format.JSON:
-        print_json(asdict(done[0]) if done else {})
+        print_json({**asdict(done[0]), **({"file": str(copy)} if copy else {})} if done else {})
         return
     if not done:
         out().print("Nothing was changed.")

@@ -193,6 +193,7 @@ class Context:
     `recorded_values` are those that the state has of a resource; none for a new one.
     `edition` is that of this machine's files.
     `closed` are the clusters and servers that wait for their data (`modules.closed_servers`).
+    `is_staging` is whether they restore another stack's backups, and have none of their own.
     `budget` divides the connections of this server, or of the one behind this pooler.
     """
 
@@ -224,6 +225,7 @@ class Context:
     edition: Edition = Edition.CURRENT
     closed: frozenset[str] = frozenset()
     budget: Budget | None = None
+    is_staging: bool = False
 
     @property
     def is_current(self) -> bool:

@@ -355,7 +355,8 @@ def _warnings(cluster: Cluster | None, settings: StackSettings, source: SourceMa
         yield source.line(("backup", *keys), words)
     if cluster is not None:
         for path, words in risks(cluster, expansion.never_leading(platform)):
-            yield source.line((*_AT, *path), words)
+            if not (settings.staging and path[-1] == "members"):  # one of each is intended there
+                yield source.line((*_AT, *path), words)
     elif layout.is_given(expansion.hosts_of(platform)):
         words = "runs and never_leads are for `cluster`; modules have host and patroni.never_leads"
         yield source.line(_HOSTS, words)

@@ -13,6 +13,7 @@ from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.models import Location, Model, Problems, RolePassword, Secret, Text, matching
 from pgstead.spec.openstack import OpenStackPlatform
+from pgstead.spec.staging import Staging
 
 FORMAT = 1
 """The stack file format that this pgstead reads and writes."""
@@ -246,6 +247,9 @@ class StackSettings(Model):
             " alert is sent."
         ),
     )
+    staging: Staging | None = Field(
+        None, description="Makes it a staging copy of another stack; see `pgstead restore --as`."
+    )
     certificate_authorities: dict[
         str,
         Annotated[
@@ -265,6 +269,13 @@ class StackSettings(Model):
         for name, why in _NOT_RENEWED.items():
             if name in self.passwords and self.passwords[name].generation > 1:
                 raise Problems([(("passwords", name, "generation"), f"cannot be raised: {why}")])
+        return self
+
+    @model_validator(mode="after")
+    def _has_no_backups_if_staging(self) -> StackSettings:
+        if self.staging and self.backup:
+            words = "cannot be set in a staging copy: its WAL has rows from before the masking"
+            raise Problems([(("backup",), words)])
         return self
 
     @model_validator(mode="after")

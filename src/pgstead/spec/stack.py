@@ -20,6 +20,7 @@ from pgstead.spec.settings import (
     why_unshared,
 )
 from pgstead.spec.source import SourceMap, Tree, TreePath, walk
+from pgstead.spec.staging import Staging
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,7 @@ class Stack:
     sentinel: Sentinel
     backup: Backup | None = field(default=None, kw_only=True)
     alerts: Alerts | None = field(default=None, kw_only=True)
+    staging: Staging | None = field(default=None, kw_only=True)
     certificate_authorities: Mapping[str, CertificateAuthority]
     passwords: Mapping[str, Password]
     modules: Mapping[str, ModuleSource]

@@ -20,7 +20,7 @@ _BLOCK = re.compile(r"(?:[!-~](?:[ -~]*[!-~])?\n)+")
 _ODD_BLANK = re.compile(r"[^\S ]")
 """Blanks other than a space, which are read as one where a text has no quotes."""
 
-_SETTINGS = ("platform", "state", "production", "sentinel", "backup", "alerts")
+_SETTINGS = ("platform", "state", "production", "sentinel", "backup", "alerts", "staging")
 _FLAT_LENGTH = 60
 
 
@@ -89,19 +89,25 @@ def expand(stack: Stack) -> str:
 
 
 def renamed(stack: Stack, name: str) -> str:
-    """The stack file, as YAML, for another stack with the same content. References stay.
+    """`renamed_tree` as YAML."""
+    return dump(renamed_tree(stack, name))
+
+
+def renamed_tree(stack: Stack, name: str) -> dict[str, Any]:
+    """The stack file for another stack with the same content. References stay.
 
     It follows no site: it has data of its own. It sends no heartbeat, which would hide that the
-    original has stopped.
+    original has stopped. It leaves the virtual IP to the original.
     """
     written: dict[str, Any] = {**stack.written, "name": name}
-    if postgres := (written.get("cluster") or {}).get("postgres"):
-        own = {key: one for key, one in postgres.items() if key != "follow"}
-        written["cluster"] = {**written["cluster"], "postgres": own}
+    for part, left_out in (("postgres", "follow"), ("load_balancer", "virtual_ip")):
+        if keys := (written.get("cluster") or {}).get(part):
+            own = {key: one for key, one in keys.items() if key != left_out}
+            written["cluster"] = {**written["cluster"], part: own}
     alerts = written.pop("alerts", None) or {}
     if receivers := {key: value for key, value in alerts.items() if value and key != "heartbeat"}:
         written["alerts"] = receivers
-    return dump(written)
+    return written
 
 
 def _as_written(written: Tree, names: Mapping[str, Any]) -> dict[str, Tree]:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from support.production import Production
-from support.production_steps import HARMLESS, STEPS, make_two_mistakes, take_back_two_mistakes
+from support.production_steps import HARMLESS, ON_HOSTS, make_two_mistakes, take_back_two_mistakes
 
 pytestmark = [pytest.mark.real, pytest.mark.alone, pytest.mark.timeout(1800)]
 
@@ -16,7 +16,7 @@ def marks_of(step: object) -> list[pytest.MarkDecorator]:
     return [pytest.mark.guards_data, *([pytest.mark.harmless] if step in HARMLESS else [])]
 
 
-@pytest.mark.parametrize("step", [pytest.param(step, marks=marks_of(step)) for step in STEPS])
+@pytest.mark.parametrize("step", [pytest.param(step, marks=marks_of(step)) for step in ON_HOSTS])
 def test_step(production: Production, step: Callable[[Production], None]) -> None:
     step(production)
 

@@ -330,10 +330,10 @@ def passing_copy(
     copy, sizes = Copy.of(server, suffix), expected_sizes(server, manifest, wal, only)
     copy.only = list(only)
     try:
-        _check_room_beside(server, copy, sizes)
+        check_room_beside(server, copy, sizes)
     except Failure:
         copy.elsewhere = {key: aside(one, suffix) for key, one in links_of(server.data).items()}
-        _check_room_beside(server, copy, sizes)
+        check_room_beside(server, copy, sizes)
     return copy
 
 
@@ -344,7 +344,7 @@ def restore_again(server: Server, copy: Copy, wal: int, databases: Sequence[int]
         remove_path(folder)
     copy.only += [copy.templates.get(str(oid), oid) for oid in databases]
     manifest = read_manifest(server, copy.label)
-    _check_room_beside(server, copy, expected_sizes(server, manifest, wal, copy.only))
+    check_room_beside(server, copy, expected_sizes(server, manifest, wal, copy.only))
     restore_files(server, copy, manifest)
 
 
@@ -361,14 +361,16 @@ def note_copied_database(server: Server, copy: Copy, oid: int, template: int) ->
         check_free_space({folder: bytes_in(folder) + reserve_of(server, folder)})
 
 
-def _check_room_beside(server: Server, copy: Copy, sizes: Mapping[str, int]) -> None:
+def check_room_beside(
+    server: Server, copy: Copy, sizes: Mapping[str, int], freed: Mapping[str, int] | None = None
+) -> None:
     """Raise `Failure` unless the copy fits, and for a check also the reserve of each disk."""
-    copy.check_room(sizes)
+    copy.check_room(sizes, freed)
     if server.max_wal_size:
         folders = {disk_of(folder): folder for folder in map(copy.folder, sizes)}.values()
         reserves = {f"{folder}/reserve": -reserve_of(server, folder) for folder in folders}
         try:
-            copy.check_room(sizes, reserves)
+            copy.check_room(sizes, {**reserves, **(freed or {})})
         except Failure as error:
             words = f"with what must stay free for the running server, {error.message}"
             raise Failure(words, kind=error.kind) from None

@@ -244,15 +244,24 @@ class HandStarted:
         return "; ".join((first, *notes))
 
     def client(
-        self, words: Sequence[str], doing: str, *, database: str = "postgres", stdin: str = ""
+        self,
+        words: Sequence[str],
+        doing: str,
+        *,
+        database: str = "postgres",
+        stdin: str = "",
+        variables: Mapping[str, str] | None = None,
     ) -> Completed:
-        """Run one of PostgreSQL's clients on it. `doing` is the progress that is shown."""
+        """Run one of PostgreSQL's clients on it. `doing` is the progress that is shown.
+
+        `variables` replace those of the superuser's session.
+        """
         environment = self.server.environment()
         # As a replica it fires no triggers, but those that a table's owner has enabled for that.
         environment["PGOPTIONS"] += " -c session_replication_role=replica"
         environment["PGOPTIONS"] += " -c session_preload_libraries="
         environment |= {"PGHOST": "/proc/self/cwd", "PGPORT": self.settings["port"]}
-        environment |= {"PGUSER": self.server.role, "PGDATABASE": database}
+        environment |= {"PGUSER": self.server.role, "PGDATABASE": database, **(variables or {})}
         environment.pop("PGCONNECT_TIMEOUT")
         words = [self.server.program(words[0]), *words[1:]]
         return self.watch.run(words, lambda: doing, environment, stdin=stdin, folder=self.copy.root)

@@ -12,7 +12,7 @@ import re
 import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from pgstead.agent.backups.archive import check_takes_wal
@@ -21,6 +21,7 @@ from pgstead.agent.backups.copies import (
     Copy,
     Manifest,
     alone,
+    check_room_beside,
     expected_sizes,
     postmaster_of,
     read_manifest,
@@ -59,12 +60,16 @@ from pgstead.agent.backups.recovery import (
     settings_for,
 )
 from pgstead.agent.backups.server import Failure, Server, checked, run_tool
+from pgstead.agent.backups.staging import MASKS, forget_passwords, make_staging
 from pgstead.agent.backups.watch import Watch
 from pgstead.agent.common.files import read_text, sync_folder, write_durably
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.patroni.skipped_timelines import newest_history, write_placeholders
 
 _RESTORING, _DISCARDED = ".restoring", ".replaced"
+
+STAGING_WAL = 256 << 20
+"""A staging copy may share its disks, so it leaves room as a check does for this max_wal_size."""
 
 _UNSEEN_TIMELINES = 32
 """Failovers and switchovers that a repository is taken to have missed at most."""
@@ -89,7 +94,7 @@ WHERE relkind = 'r' AND rolsuper \\gexec
 _LAST_COMMIT = re.compile(r"ast completed transaction was at log time ([-\d]+ [\d:.]+[-+][\d:]+)")
 """Logged at each restartpoint and at the end of recovery. A paused recovery answers no query."""
 
-_REACHES_OUT = re.compile(
+REACHES_OUT = re.compile(
     r"\s*(\S*_(command|library|conninfo|slot_name|file|dir|directory|directories|filename)"
     r"|listen_addresses|port)\s*=",
     re.IGNORECASE,
@@ -104,7 +109,7 @@ class RestoreRequest:
     `labels` are backups to try in turn, `target` has PostgreSQL's settings for where to stop, and
     `wal` is about how many bytes are replayed. `keep` ends the names of the folders that keep the
     former files; without it they are deleted. `apart` is for data whose original lives on. No
-    timeline up to `taken` is free.
+    timeline up to `taken` is free. `staging` is a digest of a staging copy's masks, even of none.
     """
 
     labels: list[str]
@@ -114,10 +119,12 @@ class RestoreRequest:
     wal: int = 0
     apart: bool = False
     taken: int = 0
+    staging: str = ""
 
     def leads_to(self) -> list[Any]:
         """What decides the result."""
-        return [self.labels[0], self.timeline, self.target, self.keep, self.apart]
+        usual = [self.labels[0], self.timeline, self.target, self.keep, self.apart]
+        return [*usual, self.staging] if self.staging else usual
 
 
 @dataclass
@@ -156,6 +163,11 @@ def _stored_restore(server: Server) -> tuple[Copy, RestoreJournal]:
     return copy, RestoreJournal(**{**json.loads(read_text(file) or "{}"), "file": file})
 
 
+def _begin(server: Server, wanted: Mapping[str, Any]) -> tuple[RestoreRequest, Server]:
+    request, server = RestoreRequest(**wanted), with_source(server)
+    return request, replace(server, max_wal_size=STAGING_WAL) if request.staging else server
+
+
 # -- the verbs, in the order of a restore
 
 
@@ -164,7 +176,7 @@ def restore_room(server: Server, **wanted: Any) -> dict[str, Any]:
 
     Answers whether the server has to stop first, and the sizes and folders that its standbys need.
     """
-    request, server = RestoreRequest(**wanted), with_source(server)
+    request, server = _begin(server, wanted)
     copy, journal = _stored_restore(server)
     if journal.phase != _CONFIRMED and (journal.phase >= _KEEPING or journal.overwritten):
         return {"stop_first": True, "sizes": {}, "homes": {}}
@@ -182,7 +194,7 @@ def restore_room(server: Server, **wanted: Any) -> dict[str, Any]:
 def restore_copy(server: Server, **wanted: Any) -> None:
     """Restore the files of the first backup that is whole."""
     with alone(server, "restoring"):
-        request, server = RestoreRequest(**wanted), with_source(server)
+        request, server = _begin(server, wanted)
         _, journal = _stored_restore(server)
         if journal.leads_to != request.leads_to() or journal.phase in (_BEGUN, _CONFIRMED):
             _restore_anew(server, request)
@@ -191,7 +203,7 @@ def restore_copy(server: Server, **wanted: Any) -> None:
 def recover_copy(server: Server, **wanted: Any) -> None:
     """Replay the WAL. While the server runs, the end of the archive is still to come."""
     with alone(server, "restoring"):
-        request, server = RestoreRequest(**wanted), with_source(server)
+        request, server = _begin(server, wanted)
         copy, journal = _stored_restore(server)
         if journal.phase == _RESTORED:
             grows = not request.target and journal.same_cluster and postmaster_of(server.data)
@@ -201,7 +213,7 @@ def recover_copy(server: Server, **wanted: Any) -> None:
 def replace_data(server: Server, **wanted: Any) -> None:
     """Finish the recovery, keep the files of the stopped server, and move the copy there."""
     with alone(server, "restoring"):
-        request, server = RestoreRequest(**wanted), with_source(server)
+        request, server = _begin(server, wanted)
         _check_stopped(server)
         copy, journal = _stored_restore(server)
         if journal.phase < _PAUSED or _is_outdated(server, copy, journal, request):
@@ -212,7 +224,9 @@ def replace_data(server: Server, **wanted: Any) -> None:
             _recover(server, copy, journal, request, promote=True)
         if journal.phase < _PLACED:
             _swap(server, copy, journal)
-        _archive_timeline(server, copy, journal)
+        if not request.staging:
+            _archive_timeline(server, copy, journal)
+        remove_path(f"{server.data}/postmaster.opts")
 
 
 def take_back(server: Server, *, keep: str = "") -> bool:
@@ -235,7 +249,7 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
         copy, journal = _stored_restore(server)
         if journal.phase == _PLACED:
             journal.reach(_CONFIRMED)
-        server.forget(*(one for one in os.listdir(server.notes) if one.startswith("source")))
+        server.forget(MASKS, *(one for one in os.listdir(server.notes) if one.startswith("source")))
         kept = [aside(folder, keep) for folder, _ in _server_folders(server, journal)]
         return {
             "kept": [one for one in kept if keep and os.path.isdir(one)],
@@ -336,12 +350,13 @@ def _fits_beside(
 ) -> bool:
     """Whether there is room beside the former files. Raises `Failure` if they are in the way."""
     try:
-        copy.check_room(sizes)
+        check_room_beside(server, copy, sizes)
     except Failure:
         if request.keep:
             raise
         folders = _server_folders(server, journal)
-        copy.check_room(sizes, {folder: bytes_in(folder, prefix) for folder, prefix in folders})
+        freed = {folder: bytes_in(folder, prefix) for folder, prefix in folders}
+        check_room_beside(server, copy, sizes, freed)
         return False
     return True
 
@@ -399,7 +414,8 @@ def _recover(
         journal.former = remember_disks(server)
     timeline = _skip_used_timelines(server, copy, journal, request)
     # Without a command, its WAL waits to be archived until it has taken the server's place.
-    settings = {**settings_for(server, copy), **journal.limits, "archive_mode": "on"}
+    settings = {**settings_for(server, copy), **journal.limits}
+    settings["archive_mode"] = "off" if request.staging else "on"
     settings["log_checkpoints"] = "on"
     with HandStarted(server, copy, settings) as postgres:
         Replay(postgres, request.wal).run(timeline, request.target, promote=promote)
@@ -409,9 +425,12 @@ def _recover(
             journal.reach(_PAUSED)
             return
         _check_prepared(postgres, int(settings["max_prepared_transactions"]))
+        if request.staging:
+            forget_passwords(postgres)
         postgres.set_passwords()
         for database in postgres.databases() if request.apart else ():
             postgres.sql(_SILENCE_JOBS, database)
+        journal.remarks += make_staging(postgres) if request.staging else []
         tablespaces = dict(postgres.column("SELECT ARRAY[oid::text, spcname] FROM pg_tablespace"))
         postgres.stop()
         journal.settings = postgres.settings | {
@@ -489,8 +508,10 @@ def _move_across(server: Server, source: str, target: str) -> None:
 def _settle_settings(server: Server, copy: Copy, *, apart: bool) -> None:
     """Give the copy its settings of ALTER SYSTEM again, and the server's own links, as for logs."""
     with open(f"{copy.root}/postgresql.auto.conf", encoding="utf-8", errors="surrogateescape") as f:
-        kept = "".join(line for line in f if not (apart and _REACHES_OUT.match(line)))
+        kept = "".join(line for line in f if not (apart and REACHES_OUT.match(line)))
     write_durably(f"{copy.data}/postgresql.auto.conf", kept)
+    if apart:  # Patroni's cache has the original's archive_command, which may be on this host
+        remove_path(f"{copy.data}/patroni.dynamic.json")
     for name in server_files(server.data):
         path = f"{server.data}/{name}"
         if os.path.islink(path) and not re.match(r"base$|global$|pg_[a-z_]+$", name):
@@ -604,7 +625,6 @@ def _archive_timeline(server: Server, copy: Copy, journal: RestoreJournal) -> No
             if not (postgres.runs() and any(map(waiting_files, taking))):
                 break
         postgres.stop()
-    remove_path(f"{server.data}/postmaster.opts")
 
 
 def _clean_up(server: Server) -> None:

@@ -19,7 +19,7 @@ from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
 
 _NOTES_OF_THE_MACHINE = (
     *("stanza", "disks", "copying", "checking", "restoring", "preview", "passwords.sql"),
-    *("source", "state", "job-"),
+    *("source", "state", "job-", "masks.json"),
 )
 """How the names begin of notes that are about no repository. Each repository has all others."""
 

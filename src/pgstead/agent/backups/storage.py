@@ -68,10 +68,13 @@ def storage_of(server: Server) -> Storage:
     conf = read_text(server.conf)
     if conf is None:
         raise Failure(f"cannot read {server.conf}")
-    options = repository_options(conf)
-    if options.get("s3-key-type") == "auto":
-        options.update(_instance_keys())
-    return open_storage(options)
+    return storage_on_host(repository_options(conf))
+
+
+def storage_on_host(options: Mapping[str, str]) -> Storage:
+    """As `open_storage`, on a host, which may log in with the role of its instance."""
+    has_role = options.get("s3-key-type") == "auto"
+    return open_storage({**options, **_instance_keys()} if has_role else options)
 
 
 def _instance_keys() -> dict[str, str]:

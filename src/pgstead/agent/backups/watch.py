@@ -21,7 +21,7 @@ from pgstead.agent.common.progress import progress_text
 RESERVE = 64 << 20
 """Bytes that a copy leaves free on each disk: the running server needs them for its WAL."""
 
-_HEADROOM = 2 << 30
+HEADROOM = 2 << 30
 """The most that a check leaves free for growing tables, and again for a backlog of WAL."""
 
 
@@ -29,10 +29,10 @@ def reserve_of(server: Server, folder: str) -> int:
     """The bytes that a copy leaves free on that disk. A check is never urgent, and leaves more."""
     if not server.max_wal_size:
         return RESERVE
-    reserve = max(RESERVE, min(disk_bytes(folder) // 10, _HEADROOM))
+    reserve = max(RESERVE, min(disk_bytes(folder) // 10, HEADROOM))
     wal = f"{server.data}/{PG_WAL}"
     if disk_of(folder) == disk_of(wal):
-        reserve += max(0, server.max_wal_size - bytes_in(wal)) + min(server.max_wal_size, _HEADROOM)
+        reserve += max(0, server.max_wal_size - bytes_in(wal)) + min(server.max_wal_size, HEADROOM)
     return reserve
 
 
@@ -76,7 +76,8 @@ class Watch:
 
     def check_room(self) -> None:
         """A restore that overwrites a stopped server's data may use the last of the room."""
-        for folder in self.folders if os.path.exists(f"{self.server.data}/postmaster.pid") else ():
+        runs = self.server.max_wal_size or os.path.exists(f"{self.server.data}/postmaster.pid")
+        for folder in self.folders if runs else ():
             if free_bytes(folder) < reserve_of(self.server, folder):
                 raise Failure(f"the disk of {folder} is nearly full", kind="no room")
 

@@ -21,7 +21,7 @@ from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import PatroniMember
-from pgstead.modules.backups.pgbackrest import PROGRAM_SETTINGS, SERVICE
+from pgstead.modules.backups.pgbackrest import SCRIPT, SERVICE
 from pgstead.parallel import for_each
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
@@ -60,7 +60,7 @@ def has_backups(machine: Machine) -> bool:
     The sender of alerts knows a machine without its files, and has the service's name for both.
     """
     software = machine.software
-    return any(one.path == PROGRAM_SETTINGS for one in software.files) or any(
+    return any(one.path == SCRIPT for one in software.files) or any(
         one.name == SERVICE for one in software.services
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.daemon.keys import FENCED_NOTE, HANDED_OVER_NOTE
@@ -57,6 +57,9 @@ SERVICE = "backup"
 SETTINGS = "/etc/pgbackrest"
 CONFIGURATION = f"{SETTINGS}/pgbackrest.conf"
 PROGRAM_SETTINGS = f"{SETTINGS}/backups.json"
+RESTORE_SCRIPT, RESTORE_CONFIGURATION = f"{FOLDER}/restore", f"{SETTINGS}/restore.conf"
+"""A staging copy's. By `SCRIPT` and `CONFIGURATION`, a machine is known to have backups."""
+
 PASSWORDS = f"{SETTINGS}/pgpass"
 _AUTHORITY = "ca.crt"
 AUTHORITY = f"{SETTINGS}/{_AUTHORITY}"
@@ -154,16 +157,56 @@ def backup_software(
 ) -> Software:
     """Everything for backups of that server; nothing where the stack has none.
 
-    `source` and `major` are those of its PostgreSQL.
+    A staging copy gets what a restore needs. `source` and `major` are those of its PostgreSQL.
     """
-    if context.backups is None:
+    if context.backups is not None:
+        software = _for_backups(context, server, context.backups)
+    elif context.is_staging:
+        software = _for_restores(context, server)
+    else:
         return Software()
-    settings, repositories = context.backups.settings, context.backups.of_each_repository()
+    if install and source == "postgresql" and not context.facts.shares_kernel:
+        # By itself: on a running machine, the script for PostgreSQL would also upgrade that.
+        newer = from_postgresql(context, (Package("pgbackrest"),), name=FROM_POSTGRESQL)
+        software = combine(software, newer)
+    needs = versions.needs(context.backups.settings, major) if context.backups else ()
+    if context.facts.alone and needs:
+        software = combine(software, _release_check(needs[0]))
+    return software
+
+
+def _for_restores(context: Context, server: Server) -> Software:
+    """Its own repository stays empty. Each restore brings the way to the original's, for a time."""
+    unused = Backups(Backup(), path(f"{HOME}/unused"))
+    text = _configuration_text(FIRST, unused, server, "unused")
+    settings = _program_settings(
+        context,
+        server,
+        {FIRST: unused},
+        conf=path(RESTORE_CONFIGURATION),
+        script=path(RESTORE_SCRIPT),
+    )
+    return Software(
+        packages=(Package("pgbackrest"), Package("openssh-client")),
+        directories=(
+            *folders(),
+            *(Directory(folder, mode=0o750, owner="postgres") for folder in (HOME, *_FOLDERS)),
+        ),
+        files=(
+            File(RESTORE_CONFIGURATION, text, owner="postgres", on_change=OnChange.RELOAD),
+            settings,
+            replace(_script(context, server, {FIRST: unused}), path=RESTORE_SCRIPT),
+        ),
+    )
+
+
+def _for_backups(context: Context, server: Server, wanted: Backups) -> Software:
+    repositories = wanted.of_each_repository()
     has_sftp = any(backups.settings.sftp for backups in repositories.values())
     packages = ("pgbackrest", *(["openssh-client"] if has_sftp else []))
     verbs = (*OWN_VERBS, "relay") if server.api else OWN_VERBS
     own_folders = [folder_for(name, folder) for name in repositories for folder in _FOLDERS]
-    software = Software(
+    return Software(
         packages=tuple(map(Package, packages)),
         directories=(
             *folders(),
@@ -182,13 +225,6 @@ def backup_software(
             _script(context, server, repositories),
         ),
     )
-    if install and source == "postgresql" and not context.facts.shares_kernel:
-        # By itself: on a running machine, the script for PostgreSQL would also upgrade that.
-        newer = from_postgresql(context, (Package("pgbackrest"),), name=FROM_POSTGRESQL)
-        software = combine(software, newer)
-    if context.facts.alone and (needs := versions.needs(settings, major)):
-        software = combine(software, _release_check(needs[0]))
-    return software
 
 
 def _check_bucket(context: Context, s3: S3, key: str) -> None:
@@ -230,7 +266,18 @@ def _configuration(context: Context, server: Server, name: str, backups: Backups
     s3, sftp = settings.s3, settings.sftp
     if s3:
         _check_bucket(context, s3, repository_key(name))
-    text = render(
+    text = _configuration_text(name, backups, server, context.materials.password("backup"))
+    yield secret_file(configuration_of(name), text, "postgres")
+    if s3 and s3.ca_certificate:
+        yield secret_file(f"{folder}/{_AUTHORITY}", s3.ca_certificate, "postgres")
+    if sftp:
+        yield from ssh.sftp_files(sftp, folder, owner="postgres")
+
+
+def _configuration_text(name: str, backups: Backups, server: Server, passphrase: str) -> str:
+    settings, folder = backups.settings, folder_for(name, SETTINGS)
+    s3, sftp = settings.s3, settings.sftp
+    return render(
         "pgstead.modules.backups",
         "pgbackrest.conf.j2",
         repository=[
@@ -238,17 +285,12 @@ def _configuration(context: Context, server: Server, name: str, backups: Backups
             *(_s3(s3, folder) if s3 else ()),
             *(_sftp(sftp, folder) if sftp else ()),
         ],
-        passphrase=context.materials.password("backup"),
+        passphrase=passphrase,
         days=settings.days,
         spool=path(folder_for(name, _SPOOL)),
         locks=path(folder_for(name, _LOCKS)),
         logs=path(folder_for(name, LOGS)),
     )
-    yield secret_file(configuration_of(name), text, "postgres")
-    if s3 and s3.ca_certificate:
-        yield secret_file(f"{folder}/{_AUTHORITY}", s3.ca_certificate, "postgres")
-    if sftp:
-        yield from ssh.sftp_files(sftp, folder, owner="postgres")
 
 
 def passfile(place: str, server: Server) -> File:
@@ -297,9 +339,9 @@ def access(repository: Repository | None) -> dict[str, str]:
 
 
 def _program_settings(
-    context: Context, server: Server, repositories: Mapping[str, Backups]
+    context: Context, server: Server, repositories: Mapping[str, Backups], **other: str
 ) -> File:
-    """The fields of `agent.backups.server.Server`."""
+    """The fields of `agent.backups.server.Server`; `other` ones win."""
 
     def of_repository(name: str) -> dict[str, object]:
         settings = repositories[name].settings
@@ -337,6 +379,7 @@ def _program_settings(
         **({"blocks_from": blocks_from} if blocks_from else {}),
         **({"port": context.facts.port(POSTGRES_PORT)} if context.facts.port_offset else {}),
         **({"api": server.api} if server.api else {}),
+        **other,
     }
     if SECOND in repositories:
         values["other"] = {"repository": SECOND, **of_repository(SECOND)}
@@ -362,7 +405,8 @@ def _script(context: Context, server: Server, repositories: Mapping[str, Backups
         python=python(context.facts),
         program=path(PROGRAM),
         program_settings=path(PROGRAM_SETTINGS),
-        conf=path(CONFIGURATION),
+        conf=path(RESTORE_CONFIGURATION if context.is_staging else CONFIGURATION),
+        is_staging=context.is_staging,
         second_conf=path(configuration_of(SECOND)) if SECOND in repositories else None,
         notes=path(NOTES),
         fenced=path(f"{AGENT_NOTES}/{FENCED_NOTE}"),

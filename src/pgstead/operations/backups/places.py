@@ -28,6 +28,7 @@ from pgstead.modules.backups.pgbackrest import (
     CONFIGURATION,
     NOTES,
     PROGRAM_SETTINGS,
+    RESTORE_CONFIGURATION,
     access,
 )
 from pgstead.operations.session import Session
@@ -226,7 +227,8 @@ def send(session: Session, machine: str, place: Place, target: str, name: str) -
     options = {key: path(one) if one in files else one for key, one in options.items()}
     options |= {"path": f"{place.folder}/{target}".rstrip("/") or "/"}
     options |= {"cipher-type": "aes-256-cbc", "cipher-pass": place.key} if place.key else {}
-    own = next(one for one in session.machine(machine).software.files if one.path == CONFIGURATION)
+    installed = session.machine(machine).software.files
+    own = next(one for one in installed if one.path in (CONFIGURATION, RESTORE_CONFIGURATION))
     lines = [one for one in own.content.splitlines() if not one.startswith("repo1-")]
     at = lines.index("[global]") + 1
     lines[at:at] = (f"repo1-{key}={value}" for key, value in options.items())

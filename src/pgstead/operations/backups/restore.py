@@ -7,13 +7,14 @@ next run finishes one that was killed. Until then no other command changes the s
 
 from __future__ import annotations
 
+import hashlib
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -50,6 +51,7 @@ from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups import places
+from pgstead.operations.backups.masks import masks_note
 from pgstead.operations.backups.restore_opening import push_open_files, record_open
 from pgstead.operations.backups.restore_outcome import (
     converge_content,
@@ -64,6 +66,7 @@ from pgstead.operations.backups.restore_plan import (
     flush,
     make_plan,
     options,
+    restored_target,
 )
 from pgstead.operations.backups.restore_source import (
     SOURCE_THEN,
@@ -140,6 +143,18 @@ class _Run:
     def others(self) -> list[str]:
         return [name for name in self.target.machines if name != self.planned.machine]
 
+    @cached_property
+    def masks(self) -> File | None:
+        """Those of a staging copy, whichever command has begun or resumed its restore."""
+        staging = self.session.stack.staging
+        return masks_note(staging) if staging else None
+
+    @property
+    def request(self) -> dict[str, Any]:
+        """With other masks, the machine starts over."""
+        digest = hashlib.sha256(self.masks.content.encode()).hexdigest() if self.masks else ""
+        return {**request_of(self.planned), "staging": digest}
+
 
 def restore(
     file: Path,
@@ -159,6 +174,11 @@ def restore(
         refuse_missing(missing_disks(session))
         began = time.monotonic()
         planned = unfinished(session)
+        if (staging := session.stack.staging) and (wanted or not planned):
+            raise SpecError(
+                f"{session.stack.name} is a staging copy, and has no backups of its own",
+                hint=f"restore {staging.of} with `--as {session.stack.name} --refresh`",
+            )
         if planned and planned.recovered and wanted and not planned.is_for(wanted):
             say(f"finishing the interrupted restore to {planned.goal} first")
             carry_out(session, planned, say=say, tell=tell, began=began)
@@ -170,9 +190,10 @@ def restore(
             refuse_followed(session, "a restore", "--preview and --as leave both sites as they are")
             planned = make_plan(session, wanted, planned)
             target = only_target(session, planned.target)
-            _check_etcd(session, target)
+            check_etcd(session, target)
             if planned.system is None:  # else the machine first needs access to the backups
-                _check_room(session, target, planned, own_settings(session, planned.source))
+                reads = own_settings(session, planned.source)
+                _check_room(session, target, planned, reads, request_of(planned))
             if not accept(planned):
                 return None
         return carry_out(session, planned, say=say, tell=tell, began=began)
@@ -187,7 +208,7 @@ def carry_out(
     began: float,
 ) -> Restored:
     """Run the steps of the plan that are not done yet. Seconds are counted from `began`."""
-    target = only_target(session, planned.target)
+    target = restored_target(session, planned.target)
     run = _Run(session, target, planned, stopped=session.journal.restoring.exists())
     if run.stopped:
         _start_other_machines(session, target)
@@ -229,12 +250,12 @@ def _start_other_machines(session: Session, target: Servers) -> None:
             session.platform.start(machine)
 
     try:
-        _check_etcd(session, target)
+        check_etcd(session, target)
     except Refused:
         others = (machine for machine in session.machines if machine.name not in target.machines)
         for names in layers(others):
             for_each(start, names)
-        answers = partial(_check_etcd, session, target)
+        answers = partial(check_etcd, session, target)
         hint = f"if most of its members are lost, run `pgstead etcd recover {session.file}`"
         wait(answers, deadline=_ETCD_SECONDS, what="etcd", despite=Refused, hint=hint)
 
@@ -275,7 +296,7 @@ def _steps_until_it_leads(run: _Run, *, is_new: bool) -> Iterator[Step]:
     session, target, planned = run.session, run.target, run.planned
     first = planned.machine
     if not planned.recovered:
-        if not is_new:
+        if not is_new and not session.stack.staging:
             title = "archive what was written until now"
             yield Step(title, partial(flush, session, target, planned))
         yield Step("note what is about to be done", partial(record_plan, session, planned))
@@ -288,7 +309,7 @@ def _steps_until_it_leads(run: _Run, *, is_new: bool) -> Iterator[Step]:
     yield Step(title, partial(_confirm_data, run), holds=WHOLE_CLUSTER)
     if is_new:
         yield Step("note that applications may log in", partial(record_open, session, target.name))
-        target = run.target = only_target(session, target.name)
+        target = run.target = restored_target(session, target.name)
     if target.scope is not None and not session.journal.restored_leads.exists():
         yield Step("have etcd forget who led", partial(_reset_patroni_keys, run))
     if is_new:
@@ -320,7 +341,7 @@ def _data_steps(run: _Run) -> Iterator[Step]:
     planned = run.planned
     with _undo_on_failure(run):
         run.reads = prepare_source(run.session, planned)
-        stop_first = _check_room(run.session, run.target, planned, run.reads)
+        stop_first = _check_room(run.session, run.target, planned, run.reads, run.request)
     stop = Step("stop PostgreSQL, standbys first", partial(_stop, run), holds=WHOLE_CLUSTER)
     if stop_first:
         yield stop
@@ -329,7 +350,8 @@ def _data_steps(run: _Run) -> Iterator[Step]:
         title, partial(_run_on_machine, run, "restore", "the data to be copied"), is_long=True
     )
     recover = partial(_run_on_machine, run, "recover", "the recovery")
-    yield Step(f"recover to {planned.goal}", recover, is_long=True)
+    masks = run.session.stack.staging and run.session.stack.staging.masks
+    yield Step(f"recover to {planned.goal}{', and mask' if masks else ''}", recover, is_long=True)
     if not stop_first:
         yield stop
     title = "put the restored data in place"
@@ -354,14 +376,16 @@ def request_of(planned: Restoring) -> dict[str, Any]:
 
 
 def _check_room(
-    session: Session, target: Servers, planned: Restoring, reads: Mapping[str, str]
+    session: Session,
+    target: Servers,
+    planned: Restoring,
+    reads: Mapping[str, str],
+    request: Mapping[str, Any],
 ) -> bool:
     """Raise `Refused` if a member lacks disk space; returns whether the servers must stop first."""
     what = "the disks to be checked"
     try:
-        room = calls.follow(
-            session, planned.machine, "room", what=what, server=reads, **request_of(planned)
-        )
+        room = calls.follow(session, planned.machine, "room", what=what, server=reads, **request)
         needs = {"sizes": room["sizes"], "homes": room["homes"]}
         others = [name for name in target.machines if name != planned.machine]
         for_each(
@@ -507,7 +531,9 @@ def _run_on_machine(run: _Run, verb: str, what: str) -> None:
     with _undo_on_failure(run):
         if verb != "restore":
             push_passwords(run.session, run.target, machine, run.planned.dropping)
-        request = {**request_of(run.planned), "taken": _recorded_timeline(run)}
+            if run.masks:
+                run.session.platform.reach(machine).push(run.masks)
+        request = {**run.request, "taken": _recorded_timeline(run)}
         calls.follow(run.session, machine, verb, what=what, server=run.reads, **request)
 
 
@@ -582,9 +608,11 @@ def _undo_on_failure(run: _Run) -> Iterator[None]:
         yield
     except (NotReady, Refused) as error:
         if not _put_back_old_data(run):
+            hint = "`pgstead restore --latest` restores to the end of the WAL archive"
+            if run.planned.origin:  # that command would restore the original
+                hint = error.hint or "run the same command again"
             raise NotReady(
-                f"{target.name} was not restored, and does not serve: {error.message}",
-                hint="`pgstead restore --latest` restores to the end of the WAL archive",
+                f"{target.name} was not restored, and does not serve: {error.message}", hint=hint
             ) from error
         state = "nothing was stopped, and it serves as before"
         if run.stopped:
@@ -649,7 +677,7 @@ def _etcd(session: Session, scope: PatroniScope) -> EtcdClient:
     return etcd_of(session, scope) or as_patroni(session.machine(next(iter(scope.members))))
 
 
-def _check_etcd(session: Session, target: Servers) -> bool:
+def check_etcd(session: Session, target: Servers) -> bool:
     """Raise `Refused` unless etcd answers: the restored data could not lead without it."""
     if target.scope is not None:
         try:

@@ -3,6 +3,7 @@
 An ordinary `up` creates the machines with an empty PostgreSQL, and an ordinary restore then reads
 another cluster's backups. Each pending restore is recorded in the state until its data is in place.
 That keeps its servers closed to applications, and lets the next run finish one that was killed.
+The refresh of a staging copy is an ordinary restore too, beside data that goes on serving.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from shutil import copyfileobj
 from typing import Any
@@ -29,17 +31,27 @@ from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError, StateError
 from pgstead.modules.parts.postgresql import backups_key, materials_key
 from pgstead.operations.backups import inventory, places
+from pgstead.operations.backups.copy_file import StagingRequest, ask_hosts, check_version, copy_text
 from pgstead.operations.backups.inventory import Found
-from pgstead.operations.backups.restore import Restored, carry_out, record_plan, unfinished
+from pgstead.operations.backups.masks import mask_warnings
+from pgstead.operations.backups.restore import (
+    Restored,
+    carry_out,
+    check_etcd,
+    record_plan,
+    unfinished,
+)
 from pgstead.operations.backups.restore_plan import (
     Restoring,
     Wanted,
     flush,
     machine_to_restore,
     make_plan,
+    restored_target,
 )
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.callbacks import Asking
+from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.plan import major_of
 from pgstead.operations.session import RESTORE, Session, open_session
@@ -51,8 +63,9 @@ from pgstead.parallel import together
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local.files import explained, write_file
 from pgstead.spec.follow import AT
+from pgstead.spec.loader import written_tree
 from pgstead.spec.settings import StackSettings
-from pgstead.spec.writer import renamed
+from pgstead.spec.staging import Staging
 
 
 @dataclass(frozen=True)
@@ -68,35 +81,109 @@ class Talk:
 
 
 def copy(
-    file: Path, wanted: Wanted, name: str, accept: Callable[[Restoring, Path], bool], talk: Talk
+    file: Path,
+    wanted: Wanted,
+    name: str,
+    accept: Callable[[Restoring, Path], bool],
+    talk: Talk,
+    *,
+    staging: StagingRequest | None = None,
 ) -> tuple[Restored, ...]:
     """Make a new stack of that name with the data of this one; empty if the user declined.
 
-    Its stack file appears beside the other. Raises `SpecError` if there is one by that name.
+    Its stack file appears beside the other. Raises `SpecError` if there is one by that name, unless
+    that is a staging copy which is to be refreshed, or has no data yet.
     """
     new = file.absolute().parent / f"{name}.yaml"
-    if is_filling(new):
+    if staging is not None and new.exists():
+        staging.check_agrees(spec.load(file), spec.load(new), new)
+    if is_filling(new) and not (staging and _can_start_over(new)):
         change_target(new, replace(wanted, target=None, repository=None))
-    else:
-        if new.exists():
-            raise SpecError(f"{new} exists already", hint="give the copy another name")
-        with open_session(file) as session:
-            session.must_exist()
+        return finish(new, talk)
+    has_data = _has_data(new, staging)
+    with open_session(file) as session:
+        session.must_exist()
+        if not new.exists():
             _check_name(session, name)
-            plans = tuple(_plans_of_copy(session, wanted))
-            if not accept(plans[0], new):
-                return ()
-            for planned in plans:
-                flush(session, only_target(session, planned.target), planned)
-            text = renamed(session.stack, name)
-            if session.stack.cluster:  # it is called as its stack is
-                plans = tuple(replace(planned, target=name) for planned in plans)
-        write_file(new, f"# A copy of {file.name}, made by `pgstead restore`.\n{text}")
-        with open_session(new, command=RESTORE) as session:
-            if session.state.recorded():  # a colleague's, whose state has come from its machines
-                raise SpecError(f"there is a stack called {name} already: see {new}")
-            session.journal.filling.write(plans)
+        plans = tuple(_plans_of_copy(session, wanted))
+        text = _checked_text(session, new, plans, staging, talk)
+        if not accept(plans[0], new):
+            return ()
+        for planned in plans:
+            flush(session, only_target(session, planned.target), planned)
+        if session.stack.cluster:  # it is called as its stack is
+            plans = tuple(replace(planned, target=name) for planned in plans)
+    if has_data:
+        return (_refresh(new, plans[0], talk),)
+    if text is not None:
+        write_file(new, text)
+    with open_session(new, command=RESTORE) as session:
+        if session.state.recorded() and not session.journal.closed:
+            # It is a colleague's, whose state has come from its machines.
+            raise SpecError(f"there is a stack called {name} already: see {new}")
+        session.journal.filling.write(plans)
     return finish(new, talk)
+
+
+def _can_start_over(file: Path) -> bool:
+    """Whether it is closed, and no restore has begun: the last one has failed, as on a mask."""
+    with open_session(file) as session:
+        return bool(session.journal.closed) and not session.journal.restoring.exists()
+
+
+def _has_data(file: Path, staging: StagingRequest | None) -> bool:
+    """Whether it is a staging copy to refresh. Raises `SpecError` if the file is in the way."""
+    if not file.exists():
+        return False
+    has_data = staging is not None and is_up(file)
+    if staging is None or (has_data and not staging.refresh):
+        again = ", or add --refresh to replace its data" if "staging" in written_tree(file) else ""
+        raise SpecError(f"{file} exists already", hint=f"give the copy another name{again}")
+    return has_data
+
+
+def _checked_text(
+    original: Session,
+    file: Path,
+    plans: Sequence[Restoring],
+    staging: StagingRequest | None,
+    talk: Talk,
+) -> str | None:
+    """Raise what would prevent the copy. Returns the text of its file, unless that exists."""
+    if not file.exists():
+        if staging is not None:
+            _warn_of_masks(original, staging.settings(original.stack), plans[0], talk)
+        return copy_text(original, file, plans, staging, talk.say)
+    with open_session(file) as session:
+        if session.stack.staging is None:
+            raise SpecError(f"{file} exists already", hint="give the copy another name")
+        _warn_of_masks(original, session.stack.staging, plans[0], talk)
+        if not session.state.recorded():
+            _check_empty(session, ())
+        check_version(original, session)
+        ask_hosts(original, session, plans)
+    return None
+
+
+def _warn_of_masks(original: Session, staging: Staging, planned: Restoring, talk: Talk) -> None:
+    target = only_target(original, planned.target)
+    talk.asking.warn(tuple(mask_warnings(staging, target, is_latest=planned.wanted.is_latest)))
+
+
+def _refresh(file: Path, planned: Restoring, talk: Talk) -> Restored:
+    """Its former data serves until the new data is masked, if there is room for both."""
+    began = time.monotonic()
+    with open_session(file, command=RESTORE) as session:
+        refuse_missing(missing_disks(session))
+        run = partial(carry_out, session, say=talk.say, tell=talk.tell, began=began)
+        if (begun := unfinished(session)) and begun.recovered:
+            talk.say(f"finishing the interrupted refresh to {begun.goal} first")
+            run(begun)
+        target = restored_target(session, None)
+        if begun is None:  # or else the restore starts what a loss of power has stopped
+            check_etcd(session, target)
+        machine = begun.machine if begun else machine_to_restore(target)
+        return run(replace(planned, machine=machine))
 
 
 def _check_name(session: Session, name: str) -> None:
@@ -433,7 +520,7 @@ def change_target(file: Path, wanted: Wanted) -> None:
         if repositories_of(session, wanted.repository) == (wanted.repository,):
             only = places.all_wanted(session)[str(wanted.repository)]
             source = {"place": places.position_of(session, only), "continues": False}
-        meant = {target.name for target in targets(session, wanted.target)}
+        meant = {target.name for target in _restored_targets(session, wanted.target)}
 
         def changed(plan: Restoring) -> Restoring:
             if plan.target not in meant or (plan.origin and plan.is_for(wanted)):
@@ -451,6 +538,10 @@ def change_target(file: Path, wanted: Wanted) -> None:
             planned = _complete_plan(session, changed(begun))
             record_plan(session, replace(planned, machine=begun.machine))
         session.journal.filling.write(list(map(changed, session.journal.filling.load() or ())))
+
+
+def _restored_targets(session: Session, name: str | None = None) -> tuple[Servers, ...]:
+    return (restored_target(session, name),) if session.stack.staging else targets(session, name)
 
 
 def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
@@ -501,7 +592,7 @@ def _complete_plan(session: Session, pending: Restoring) -> Restoring:
             if not pending.backup_end:  # its target was changed
                 (pending,) = _plans_of_copy(origin, replace(wanted, target=name))
                 flush(origin, only_target(origin, name), pending)
-        target = targets(session)[names.index(name)]
+        target = _restored_targets(session)[names.index(name)]
         return replace(pending, target=target.name, machine=machine_to_restore(target), keep="")
     target = only_target(session, pending.target)
     _check_other_site(session, target)

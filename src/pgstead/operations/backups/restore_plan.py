@@ -25,7 +25,7 @@ from pgstead.clusters.backups.timelines import (
     shown,
 )
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.servers import Servers, leading
+from pgstead.clusters.servers import Servers, every_server, leading
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations.backups.commits import Commit, OwnArchive, check_committed, short_id
 from pgstead.operations.backups.restore_outcome import losses_ahead
@@ -492,6 +492,11 @@ def _stops_early(moment: float) -> str:
     )
 
 
+def restored_target(session: Session, name: str | None) -> Servers:
+    """As `only_target`, but also the cluster of a staging copy, which has no backups."""
+    return every_server(session)[0] if session.stack.staging else only_target(session, name)
+
+
 def machine_to_restore(target: Servers) -> str:
     """The machine to restore to: the leader's, whose data is the newest, if there is one."""
     try:
@@ -522,6 +527,8 @@ def _archive_last_wal(
 
     One repository is enough: one of those that are `read`, if they are the stack's own.
     """
+    if session.stack.staging:
+        return False
     try:
         machine = leading(target)
     except NotReady:  # without a leader, there are no writes

@@ -173,7 +173,8 @@ class Session:
             vault, allocate=self._allocate, passwords=given, hosts=hosts, generations=generations
         )
         if self.sharing is not None:
-            made.password(RECOVERY, *self.sharing.given[:1])
+            # Beside a staging copy, the passphrase in the environment is that of its original.
+            made.password(RECOVERY, *(() if self.stack.staging else self.sharing.given[:1]))
         return made
 
     @property
@@ -200,6 +201,7 @@ class Session:
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
             closed=self.journal.closed,
+            is_staging=self.stack.staging is not None,
         )
         made = build(self.stack, context, self._editions)
         redaction.remember(self.materials.secrets() | made.secrets)
