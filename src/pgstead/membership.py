@@ -154,6 +154,13 @@ class Role:
     inherit: bool | None = None
     bypassrls: bool | None = None
     default_limits: tuple[int, ...] = ()
+    acts_as: str | None = None
+    """The role whose settings it has, and to which its sessions switch."""
+
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether it may not log in. No connection limit applies to a superuser."""
+        return self.drop or not self.login or (self.connection_limit == 0 and not self.superuser)
 
     def limit_instead_of(self, present: int) -> int | None:
         """The connection limit that it should have; None if the `present` one is left alone."""
@@ -215,8 +222,14 @@ class PostgresAccess:
         """The role with which everything else is set up."""
         return self.roles[0]
 
+    def is_own(self, role: Role) -> bool:
+        """Whether the servers themselves log in as that role."""
+        is_pooler = self.pooled and role.name == POOLER
+        return role is self.superuser or role.managed_by_patroni or is_pooler
+
     def database_of(self, role: str) -> str | None:
         """The first database that a role owns, or else one whose `grants` let it in."""
+        role = next((one.acts_as for one in self.roles if one.name == role and one.acts_as), role)
         names = {role, *(g for one in self.roles if one.name == role for g in one.member_of or ())}
         there = [one for one in self.databases if not one.drop]
         owned = (one.name for one in there if one.owner == role)

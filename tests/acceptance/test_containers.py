@@ -7,11 +7,16 @@ first boot as virtual machines; what they share is this machine's kernel.
 from __future__ import annotations
 
 import json
+import shutil
 import signal
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from subprocess import DEVNULL, PIPE
 from typing import Any
 
 import pytest
@@ -26,8 +31,9 @@ from pgstead.drills.cluster import DrilledCluster, look
 from pgstead.drills.faults import ALL
 from pgstead.operations.status import sentinel_events
 from pgstead.platforms.guests.running_machine import RESULT
+from pgstead.reach.ssh import options
 from pgstead.waiting import wait
-from support import containers
+from support import containers, killer
 from support.backups import execute
 from support.colleagues import a_colleague_needs_only_the_passphrase, colleague, passphrase_of
 from support.ledger import Ledger, writing
@@ -172,8 +178,45 @@ def test_a_standalone_server_takes_a_write_over_verified_tls(
         assert "sslmode=verify-full" in dsn
         write_login = "CREATE TABLE logins AS SELECT user || '@' || current_database()"
         assert execute(dsn, write_login, "TABLE logins") == ["owner@shop"]
+        ssh_keys_are_renewed_through_an_interruption(stack)
         assert stack.plan() == {}
     assert_nothing_left(daemon)
+
+
+def ssh_keys_are_renewed_through_an_interruption(stack: Stack) -> None:
+    """A colleague whose state has only the former keys gets in at each stage."""
+    second = colleague(stack, "second", passphrase=passphrase_of(stack))
+    assert second.plan() == {}
+    with session_of(stack) as session:
+        target = session.platform.reach("single").transport.target
+    taken = replace(target, folder=stack.folder / "taken")
+    shutil.copytree(target.folder, taken.folder)
+    ssh = ["ssh", "-oControlPath=none", "-oStrictHostKeyChecking=no", *options(taken), "single"]
+    with subprocess.Popen([*ssh, "echo; cat"], stdin=PIPE, stdout=PIPE, stderr=DEVNULL) as opened:
+        assert opened.stdout.readline()
+        edit(stack, lambda document: document.update(passwords={"ssh-keys": {"generation": 2}}))
+        killed = partial(killer.at_call, "pgstead.platforms.guests.ssh._await_login")
+        said = stack.run("up", "--yes", code=-signal.SIGKILL, program=killed).stderr
+        assert "replace pgstead's key and the host key on single" in said
+        assert opened.poll() is None
+        second.file.write_text(stack.file.read_text())
+        third = replace(second, folder=stack.folder / "third")
+        shutil.copytree(second.folder, third.folder)
+        close_connections(second)
+        assert set(second.plan()) == {f"ssh-keys.{stack.name}"}
+        close_connections(stack)
+        stack.up()
+        assert opened.wait(60) == 255
+    refused = subprocess.run([*ssh, "true"], capture_output=True, text=True, check=False)
+    assert "Permission denied" in refused.stderr
+    assert third.plan() == {}
+    close_connections(stack)
+
+
+def close_connections(stack: Stack) -> None:
+    """One that is kept open needs no key."""
+    with session_of(stack) as session:
+        session.platform.reach("single").close()
 
 
 @pytest.mark.exhaustive

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import selectors
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -84,6 +84,21 @@ class Console:
     def settings(self) -> dict[str, str]:
         """The settings that it runs with."""
         return {row["key"]: row["value"] for row in self.ask("SHOW CONFIG")}
+
+    def clients_of(self, roles: Collection[str]) -> list[tuple[str, str | None]]:
+        """The role and the id of each of their clients. Before PgBouncer 1.24, there is no id."""
+        rows = (row for row in self.ask("SHOW CLIENTS") if row["database"] != CONSOLE)
+        return [(row["user"], row.get("id")) for row in rows if row["user"] in roles]
+
+    def disconnect(self, roles: Collection[str]) -> int:
+        """Disconnect those of their clients that have an id; gives how many."""
+        due = {number for _, number in self.clients_of(roles) if number}
+        for number in due:
+            with suppress(ClientError):  # it may have left
+                self.ask(f"KILL_CLIENT {int(number)}")
+        if due and not due.isdisjoint(number for _, number in self.clients_of(roles)):
+            raise ClientError(f"{self._login}: PgBouncer has not disconnected its clients")
+        return len(due)
 
     def resume(self) -> None:
         """Let clients go on. Raises `ClientError` if it was not paused."""

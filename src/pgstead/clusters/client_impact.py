@@ -39,6 +39,7 @@ class Kind(StrEnum):
     COMMITS = "commits"
     CONNECTIONS = "connections"
     CREDENTIALS = "credentials"
+    SESSIONS = "sessions"
 
 
 _BRIEF = {
@@ -49,6 +50,7 @@ _BRIEF = {
     Kind.COMMITS: "commits wait",
     Kind.CONNECTIONS: "connections end",
     Kind.CREDENTIALS: "logins change",
+    Kind.SESSIONS: "sessions end",
 }
 
 
@@ -131,7 +133,7 @@ def of_stops(stops: Stops, running: Running) -> tuple[Impact, ...]:
     return tuple(impact for _, impact in _counted([*_of_stops(stops, running)]))
 
 
-def _impact(kind: Kind, subject: str, text: str) -> Impact:
+def impact_of(kind: Kind, subject: str, text: str) -> Impact:
     return Impact(kind.value, subject, _BRIEF[kind], text)
 
 
@@ -152,7 +154,7 @@ def _counted(found: Sequence[tuple[str, Impact]]) -> Found:
         if count > 1:
             times = "twice" if count == 2 else f"{count} times"  # noqa: PLR2004 - a word
             text = f"In all, the clients of {subject} are interrupted {times}."
-            yield last[subject], _impact(Kind.REPEATED, subject, text)
+            yield last[subject], impact_of(Kind.REPEATED, subject, text)
 
 
 # -- a cluster's members
@@ -203,12 +205,12 @@ def _switchover(cluster: Cluster, running: Running) -> Impact:
     length = "3 to 6 s" if all(why) else "about 3 s" if cluster.slow else "about 4 s"
     pause = f"{length}, since {reasons}" if reasons else "about a second"
     text = f"{scope.name} switches over, with a pause of {pause}. {_clients(scope.name, running)}"
-    return _impact(Kind.SWITCHOVER, scope.name, text)
+    return impact_of(Kind.SWITCHOVER, scope.name, text)
 
 
 def _restart(server: str, subject: str, running: Running, why: str = "") -> Impact:
     text = f"{server} restarts in place{why}. It serves nobody until it is back."
-    return _impact(Kind.RESTART, subject, f"{text} {_clients(subject, running)}")
+    return impact_of(Kind.RESTART, subject, f"{text} {_clients(subject, running)}")
 
 
 def _clients(subject: str, running: Running) -> str:
@@ -223,11 +225,11 @@ def _of_standby(cluster: Cluster, machines: set[str], able: set[str]) -> Iterato
         text = "are drained from a standby for some seconds; those that stay reconnect."
     else:
         text = "reconnect when their standby stops."
-    yield _impact(Kind.READERS, scope.name, f"Readers of {scope.name} {text}")
+    yield impact_of(Kind.READERS, scope.name, f"Readers of {scope.name} {text}")
     is_pair = len(able | cluster.restarts.leaving) == 2  # noqa: PLR2004 - a leader and a standby
     if is_pair and machines & able and scope.first.settings.get("synchronous_mode_strict"):
         text = f"Commits in {scope.name} wait whenever its only synchronous standby restarts."
-        yield _impact(Kind.COMMITS, scope.name, text)
+        yield impact_of(Kind.COMMITS, scope.name, text)
 
 
 # -- other machines
@@ -241,13 +243,15 @@ def _of_machine(machine: Machine, services: frozenset[str], running: Running) ->
     elif isinstance(member, EtcdMember) and (is_whole or "etcd" in services):
         yield from _without_quorum(member, running.groups)
     elif isinstance(member, LoadBalancer) and (is_whole or "haproxy" in services):
-        yield _impact(Kind.CONNECTIONS, name, _of_balancer(member, running))
+        yield impact_of(Kind.CONNECTIONS, name, _of_balancer(member, running))
     else:
         if "pgbouncer" in services:
-            yield _impact(Kind.CONNECTIONS, name, "A PgBouncer that stops disconnects its clients.")
+            yield impact_of(
+                Kind.CONNECTIONS, name, "A PgBouncer that stops disconnects its clients."
+            )
         if "keepalived" in services:
             text = "Connections to the virtual IP end when the keepalived of its holder stops."
-            yield _impact(Kind.CONNECTIONS, name, text + _drained(running))
+            yield impact_of(Kind.CONNECTIONS, name, text + _drained(running))
 
 
 def _drained(running: Running) -> str:
@@ -280,7 +284,7 @@ def _without_quorum(member: EtcdMember, groups: Groups) -> Iterator[Impact]:
                     f"etcd has no quorum while a member restarts. If that takes more than"
                     f" {wanted['retry_timeout']} s, {scope.name} takes no writes until it is back."
                 )
-                yield _impact(Kind.COMMITS, scope.name, text)
+                yield impact_of(Kind.COMMITS, scope.name, text)
 
 
 # -- what is no restart of a machine's service
@@ -291,7 +295,7 @@ def _of_change(change: Change, plan: Plan, running: Running) -> Iterator[Impact]
     if change.action is Action.DELETE and _had_clients(change, running.groups):
         drained = _drained(running) if leaving_early(change, plan, running.groups.machines) else ""
         text = f"Connections to {name} end, since it is removed.{drained}"
-        yield _impact(Kind.CONNECTIONS, name, text)
+        yield impact_of(Kind.CONNECTIONS, name, text)
     if change.action is not Action.UPDATE or change.resource is None:
         return
     changed = {one.key for one in change.differences if one.before is not None}
@@ -303,16 +307,16 @@ def _of_change(change: Change, plan: Plan, running: Running) -> Iterator[Impact]
             f"Patroni restarts the standbys of {name} for a replication slot. Readers reconnect,"
             " and commits that need a standby wait."
         )
-        yield _impact(Kind.READERS, name, text)
+        yield impact_of(Kind.READERS, name, text)
     if name in running.fragile_poolers and {f"file:{one}" for one in START_FILES} & changed:
         text = (
             "A PgBouncer that cannot hand over its port restarts for another address, port, mode"
             " or max_clients, and disconnects its clients."
         )
-        yield replace(_impact(Kind.CONNECTIONS, name, text), brief="pooled clients may reconnect")
+        yield replace(impact_of(Kind.CONNECTIONS, name, text), brief="pooled clients may reconnect")
     if running.has_new_authority and any(key.endswith("/server.crt") for key in changed):
         text = "Clients that verify the server need the new ca.crt for their next connection."
-        yield _impact(Kind.CREDENTIALS, name, text)
+        yield impact_of(Kind.CREDENTIALS, name, text)
 
 
 def _had_clients(change: Change, groups: Groups) -> bool:
@@ -333,12 +337,14 @@ def _of_content(target: Target, changed: set[str], name: str, running: Running) 
     for machine in target.servers:
         if restart_key(machine) in changed:
             yield _restart(machine, machine, running)
-    roles = [
-        role.name
+    renewed = [
+        role
         for role in target.access.roles
         if password_key(role.name) in changed and role.name != POOLER
         if role.superuser or not role.managed_by_patroni
     ]
-    if roles:
-        text = f"New logins need the new password: {', '.join(roles)} in {name}."
-        yield _impact(Kind.CREDENTIALS, name, text)
+    if roles := ", ".join(role.name for role in renewed):
+        text = f"New logins need the new password: {roles} in {name}."
+        if target.access.pooled and any(not role.superuser for role in renewed):
+            text += " Their pooled connections may fail too, since the pooler logs in again."
+        yield impact_of(Kind.CREDENTIALS, name, text)

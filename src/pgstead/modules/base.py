@@ -195,6 +195,7 @@ class Context:
     `closed` are the clusters and servers that wait for their data (`modules.closed_servers`).
     `is_staging` is whether they restore another stack's backups, and have none of their own.
     `budget` divides the connections of this server, or of the one behind this pooler.
+    `replaced_by` gives the former passwords that still have to work beside this one.
     """
 
     facts: Facts
@@ -226,6 +227,7 @@ class Context:
     closed: frozenset[str] = frozenset()
     budget: Budget | None = None
     is_staging: bool = False
+    replaced_by: Callable[[str], tuple[str, ...]] = lambda _password: ()
 
     @property
     def is_current(self) -> bool:

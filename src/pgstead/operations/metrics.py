@@ -25,6 +25,8 @@ SECONDS = 15.0
 
 INTERVAL = "15s"
 
+PASSWORD_FILE = "metrics.password"  # noqa: S105 - a name
+
 UNANSWERED = (502, 503, 504)
 """What HAProxy says, with a page of its own, if the server behind it does not answer."""
 
@@ -80,7 +82,7 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
     """
     session.use_running()
     wanted = pages(session)
-    login = f"{METRICS_USER}:{session.materials.password(METRICS_PASSWORD)}"
+    login = f"{METRICS_USER}:{_password(session)}"
     headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
 
     def ask(page: Page) -> str | ClientError:
@@ -124,9 +126,9 @@ def scrape_configuration(session: Session) -> str:
     wanted = pages(session)
     folder = session.client_folder.absolute()
     name, trusted = _authorities(session, wanted)
-    authority, password = folder / name, folder / "metrics.password"
+    authority, password = folder / name, folder / PASSWORD_FILE
     write_private(authority, trusted)
-    write_private(password, session.materials.password(METRICS_PASSWORD))
+    write_private(password, _password(session))
     job = {
         "job_name": session.stack.name,
         "scheme": "https",
@@ -160,6 +162,23 @@ def _authorities(session: Session, wanted: tuple[Page, ...]) -> tuple[str, str]:
     members = (one.membership for one in session.machines)
     of_postgres = {one.operator.ca for one in members if isinstance(one, PatroniMember)}
     return "ca.crt" if of_postgres == {trusted} else "metrics-ca.crt", trusted
+
+
+def _password(session: Session) -> str:
+    """The one that all load balancers accept: a new one only once `up` has brought it to them."""
+    password = session.materials.password(METRICS_PASSWORD)
+    return (*session.materials.former_passwords(METRICS_PASSWORD), password)[0]
+
+
+def refresh_scrape_files(session: Session) -> Path | None:
+    """Renew the files that `scrape_configuration` has written, if any; gives the password's."""
+    file = session.client_folder.absolute() / PASSWORD_FILE
+    if not file.exists():
+        return None
+    name, trusted = _authorities(session, pages(session))
+    write_private(file.with_name(name), trusted)
+    write_private(file, _password(session))
+    return file
 
 
 def _about(authority: Path, password: Path) -> str:

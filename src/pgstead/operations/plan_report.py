@@ -12,6 +12,7 @@ from pgstead.operations import etcd_recreation
 from pgstead.operations.agents import obstacles
 from pgstead.operations.plan import footprint, host_losses, requests
 from pgstead.operations.results import Footprint
+from pgstead.operations.rotation import with_rotation
 from pgstead.operations.session import Session
 from pgstead.operations.sites.other_site import with_other_site
 from pgstead.operations.status import older_versions
@@ -34,7 +35,8 @@ class PlanReport:
 
 def as_shown(session: Session, plan: Plan) -> Plan:
     """The plan with the changes that `up` makes beside those of the stack's own resources."""
-    return with_other_site(session, etcd_recreation.with_restarts(session, plan))
+    own = with_rotation(session, etcd_recreation.with_restarts(session, plan))
+    return with_other_site(session, own)
 
 
 def report(session: Session, plan: Plan) -> PlanReport:

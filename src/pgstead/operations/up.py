@@ -23,7 +23,7 @@ from pgstead.engine.state import lock
 from pgstead.errors import ClientError, NotReady, Refused, Unreachable
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
-from pgstead.operations import agents, etcd_recreation
+from pgstead.operations import agents, etcd_recreation, rotation
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.backups.restore_outcome import review
@@ -103,9 +103,11 @@ def up(
         has_backups = planning.concerns_backups(session)
         if has_backups:
             repository_change.prepare(session, made)
+        rotation.begin(session, shown)
         done = _carried_out(session, made, asking, began, recreate)
         if session.materials.goes_on():
             done = _with_internal_authority(session, made, asking, began, done)
+        done = rotation.finish(session, shown, done, reached_all=_reached_all(made))
         untold = other_site.finish(session, asking, apply_plan, is_shown=bool(at_other_site))
         done = replace(
             done, changed=(*done.changed, *at_other_site), left_to_do=(*done.left_to_do, *untold)

@@ -10,7 +10,7 @@ import shlex
 import stat
 import tempfile
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pgstead import agent
@@ -71,6 +71,8 @@ class SshTarget:
     folder: Path
     sockets: Path
     port: int = 22
+    identities: tuple[Path, ...] = ()
+    """The keys to try in place of `identity`, if the guest may accept only one of several."""
 
     @property
     def identity(self) -> Path:
@@ -94,10 +96,25 @@ def write_keys(target: SshTarget, *, private_key: str, host_key: str) -> None:
 
     `private_key` is in OpenSSH's or PEM form, `host_key` a public key's line: type and base64.
     """
+    with_keys(target, [private_key], [host_key])
+
+
+def with_keys(
+    target: SshTarget, private_keys: Sequence[str], host_keys: Sequence[str]
+) -> SshTarget:
+    """As `write_keys`, for a guest that may have any of these; gives the target that tries them.
+
+    Several keys are named by their digests, since connections with other keys share the folder.
+    """
     target.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_durably(target.identity, private_key.rstrip("\n") + "\n")
-    kind, key, *_ = host_key.split()
-    write_durably(target.known_hosts, f"{target.machine} {kind} {key}\n")
+    if len(private_keys) > 1:
+        names = (hashlib.sha256(one.encode()).hexdigest()[:16] for one in private_keys)
+        target = replace(target, identities=tuple(target.folder / f"id-{one}" for one in names))
+    for file, key in zip(target.identities or [target.identity], private_keys, strict=True):
+        write_durably(file, key.rstrip("\n") + "\n")
+    lines = (" ".join((target.machine, *one.split()[:2])) for one in host_keys)
+    write_durably(target.known_hosts, "".join(f"{line}\n" for line in lines))
+    return target
 
 
 def ssh_reach(target: SshTarget, text: Callable[[str], str] = str) -> GuestReach:
@@ -165,6 +182,7 @@ def run_client(
 
 def options(target: SshTarget) -> list[str]:
     """The arguments of ssh before the command, with the address as an option."""
+    identity, *others = target.identities or [target.identity]
     settings = {
         "HostName": target.address,
         "Port": target.port,
@@ -173,7 +191,7 @@ def options(target: SshTarget) -> list[str]:
         "UserKnownHostsFile": option_path(target.known_hosts),
         "GlobalKnownHostsFile": "/dev/null",
         "StrictHostKeyChecking": "yes",
-        "IdentityFile": option_path(target.identity),
+        "IdentityFile": option_path(identity),
         "IdentitiesOnly": "yes",
         "IdentityAgent": "none",
         "PreferredAuthentications": "publickey",
@@ -181,7 +199,8 @@ def options(target: SshTarget) -> list[str]:
         **(sharing(target.control) or {"ControlMaster": "no", "ControlPath": "none"}),
     }
     # -F: the user's own settings are ignored.
-    return ["-F", "none", *(f"-o{name}={value}" for name, value in settings.items())]
+    named = [*settings.items(), *(("IdentityFile", option_path(one)) for one in others)]
+    return ["-F", "none", *(f"-o{name}={value}" for name, value in named)]
 
 
 def remote_command(argv: Sequence[str], seconds: float, *, root: bool = False) -> str:
@@ -214,7 +233,8 @@ _REASONS = (
         "has a different host key than the one pgstead made for it",
         (
             "another machine may have its address; if it was rebuilt outside of pgstead,"
-            " have pgstead recreate it"
+            " have pgstead recreate it. After a colleague's `rotation`, set PGSTEAD_PASSPHRASE to"
+            " the new passphrase"
         ),
     ),
     (

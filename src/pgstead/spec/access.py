@@ -56,4 +56,4 @@ def shut_out(rules: Sequence[Rule], roles: Sequence[str]) -> Iterator[str]:
     """The roles that no rule lets in; none if there are no rules."""
     known = {role for rule in rules for role in rule.roles}
     if rules and all(rule.roles for rule in rules):
-        yield from (role for role in roles if role not in known)
+        yield from (role for role in dict.fromkeys(roles) if role not in known)

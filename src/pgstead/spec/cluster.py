@@ -642,7 +642,7 @@ def _application(postgres: Postgres) -> Iterator[Finding]:
         yield ("application", "role"), f"the role {role} is reserved for PostgreSQL and the cluster"
     if database in databases.OWN_DATABASES:
         yield ("application", "database"), f"the database {database} is reserved for PostgreSQL"
-    yield from databases.refusals(postgres.roles, postgres.databases, (*OWN_ROLES, POOLER))
+    yield from databases.refusals(postgres.roles, postgres.databases, (*OWN_ROLES, POOLER), role)
     if role in postgres.roles and postgres.roles[role].drop:
         yield ("roles", role, "drop"), "`application` wants this role"
     if (listed := postgres.roles.get(role)) and listed.generation > 1:
@@ -725,7 +725,9 @@ def _small_disk(etcd: Etcd) -> Iterator[Finding]:
 def _rules(cluster: Cluster) -> Iterator[Finding]:
     """Roles that cannot connect, and networks that a load balancer hides."""
     postgres, balancer = cluster.postgres, cluster.load_balancer
-    roles = [name for name, role in postgres.roles.items() if role.login and not role.drop]
+    roles = [
+        one.acts_as or name for name, one in postgres.roles.items() if one.login and not one.drop
+    ]
     if not postgres.pg_hba:
         for role in shut_out(postgres.access, [postgres.application.role, *roles]):
             yield ("access",), f"no rule lets the role {role} in"

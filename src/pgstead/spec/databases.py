@@ -15,6 +15,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from pgstead.membership import GRANT_GROUPS, OWN_SCHEMAS, OWN_SLOTS
 from pgstead.spec.models import AnyPassword, Locale, Model, PostgresName, PostgresNames
+from pgstead.spec.nearest import suggestion
 from pgstead.spec.source import TreePath
 
 
@@ -70,6 +71,13 @@ class DeclaredRole(Model):
         description=(
             "Whether it bypasses row-level security. By default that is left as it is; a new role"
             " does not."
+        ),
+    )
+    acts_as: PostgresName | None = Field(
+        None,
+        description=(
+            "Makes it a second login of that role, with its rights, settings and access rules."
+            " Clients move to it without a failed login."
         ),
     )
 
@@ -195,9 +203,15 @@ def refusals(
     roles: Mapping[str, DeclaredRole],
     databases: Mapping[str, DeclaredDatabase],
     own: Collection[str],
+    application: str | None = None,
 ) -> Iterator[tuple[TreePath, str]]:
-    """What cannot be, by its path; `own` are the roles that the servers live by."""
+    """What cannot be, by its path; `own` are the roles that the servers live by.
+
+    The role of the `application` exists without being listed.
+    """
+    known = {application: DeclaredRole(), **roles} if application else roles
     for name, role in roles.items():
+        yield from ((("roles", name, key), words) for key, words in _refused_login(role, known))
         if is_reserved(name, own):
             yield ("roles", name), f"the role {name} is reserved for PostgreSQL and the cluster"
         yield from ((("roles", name, key), words) for key, words in _refused_keys(role))
@@ -223,6 +237,27 @@ def _refused_keys(role: DeclaredRole) -> Iterator[tuple[str, str]]:
         yield "generation", "is for passwords that pgstead makes: remove it, or `password`"
     if any(group.startswith(GRANT_GROUPS) for group in role.member_of or ()):
         yield "member_of", "names one of pgstead's own roles: use the database's `grants` instead"
+
+
+def _refused_login(
+    role: DeclaredRole, roles: Mapping[str, DeclaredRole]
+) -> Iterator[tuple[str, str]]:
+    if (name := role.acts_as) is None or role.drop:
+        return
+    if name not in roles or roles[name].drop:
+        yield "acts_as", f"the stack file has no role {name}{suggestion(name, roles)}"
+    elif roles[name].superuser:
+        yield "acts_as", f"{name} is a superuser: give this role `superuser: true` instead"
+    elif roles[name].acts_as is not None:
+        yield "acts_as", f"{name} has `acts_as` itself: name a role that has its own rights"
+    for key in ("superuser", "member_of", "createdb", "inherit", "bypassrls"):
+        if getattr(role, key) != DeclaredRole.model_fields[key].default:
+            yield key, f"has no use: this role has the rights of {name}"
+
+
+def second_logins(roles: Mapping[str, DeclaredRole]) -> dict[str, str]:
+    """For each role with `acts_as`, the one that it acts as."""
+    return {name: one.acts_as for name, one in roles.items() if one.acts_as and not one.drop}
 
 
 def _refused_grant(role: str, grant: DeclaredGrant, own: Collection[str], *, dropped: bool) -> str:

@@ -210,7 +210,6 @@ class Password(Model):
 _NOT_RENEWED = {
     "backup": "the backups could no longer be read; give a `value` and new repositories",
     "recovery": "nobody would know the state's new passphrase; give it as `value`",
-    "ssh-keys": "pgstead could no longer log in to the machines",
 }
 
 
@@ -263,6 +262,14 @@ class StackSettings(Model):
             Password, BeforeValidator(_empty_for_none, json_schema_input_type=Password | None)
         ],
     ] = Field({}, description="Passwords by name; {} for one that pgstead makes.")
+    rotation: int = Field(
+        1,
+        ge=1,
+        description=(
+            "Raise it when somebody leaves. It replaces pgstead's own passwords, SSH keys and"
+            " certificate authorities, ends their sessions, and names the secrets that are left."
+        ),
+    )
 
     @model_validator(mode="after")
     def _can_renew(self) -> StackSettings:

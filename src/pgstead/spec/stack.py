@@ -56,6 +56,7 @@ class Stack:
     backup: Backup | None = field(default=None, kw_only=True)
     alerts: Alerts | None = field(default=None, kw_only=True)
     staging: Staging | None = field(default=None, kw_only=True)
+    rotation: int = field(default=1, kw_only=True)
     certificate_authorities: Mapping[str, CertificateAuthority]
     passwords: Mapping[str, Password]
     modules: Mapping[str, ModuleSource]

@@ -20,7 +20,16 @@ _BLOCK = re.compile(r"(?:[!-~](?:[ -~]*[!-~])?\n)+")
 _ODD_BLANK = re.compile(r"[^\S ]")
 """Blanks other than a space, which are read as one where a text has no quotes."""
 
-_SETTINGS = ("platform", "state", "production", "sentinel", "backup", "alerts", "staging")
+_SETTINGS = (
+    "platform",
+    "state",
+    "production",
+    "sentinel",
+    "backup",
+    "alerts",
+    "staging",
+    "rotation",
+)
 _FLAT_LENGTH = 60
 
 

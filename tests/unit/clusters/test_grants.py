@@ -60,7 +60,10 @@ def test_a_wrong_grant_is_refused_where_it_stands(tmp_path: Path, given: str, wo
         ("{app: {generation: 2}}", "{}", r"passwords: \{application: \{generation: 2\}\}"),
         ("{}", "{rewind: {generation: 2, value: x}}", r"rewind\.generation.*that pgstead makes"),
         ("{}", "{backup: {generation: 2}}", "backups could no longer be read"),
-        ("{}", "{ssh-keys: {generation: 2}}", "could no longer log in"),
+        ("{a: {acts_as: ap}}", "{}", "has no role ap.*app"),
+        ("{a: {acts_as: a}}", "{}", "has `acts_as` itself"),
+        ("{a: {acts_as: b}, b: {superuser: true}}", "{}", "b is a superuser"),
+        ("{a: {acts_as: app, member_of: [b]}}", "{}", r"a\.member_of.*the rights of app"),
     ],
 )
 def test_a_password_that_cannot_be_renewed(

@@ -119,7 +119,7 @@ def test_logs_with_lines_gives_each_service_in_turn(file: Path) -> None:
 def test_a_stack_and_a_session_take_the_order_of_either_release(file: Path) -> None:
     stack = spec.load(file)
     second = {one.name: getattr(stack, one.name) for one in dataclasses.fields(stack)}
-    del second["staging"]  # neither had it
+    del second["staging"], second["rotation"]  # neither had them
     first = {name: value for name, value in second.items() if name not in ("backup", "alerts")}
     assert spec.Stack(*first.values()) == spec.Stack(**first) == spec.Stack(*second.values())
     assert spec.Stack(**first) == dataclasses.replace(stack) == stack

@@ -10,11 +10,14 @@ from pgstead.clients.postgres.databases import DatabaseStatements
 from pgstead.clients.postgres.logins import CONNECT_SECONDS, Denied, Login, WrongPassword
 from pgstead.clients.postgres.replication import ReplicationStatements
 from pgstead.clients.postgres.roles import RoleStatements
+from pgstead.clients.postgres.sessions import SessionStatements
 from pgstead.clients.postgres.settings import SettingStatements
 from pgstead.errors import ClientError
 
 
-class PostgresClient(RoleStatements, DatabaseStatements, SettingStatements, ReplicationStatements):
+class PostgresClient(
+    RoleStatements, DatabaseStatements, SettingStatements, ReplicationStatements, SessionStatements
+):
     """One session in PostgreSQL. Every method raises `ClientError` if its statement fails."""
 
 

@@ -30,6 +30,17 @@ from pg_database, aclexplode(nullif(coalesce(datacl, acldefault('d', datdba)), '
 where privilege_type = 'CONNECT'
 """
 
+_SETTINGS_OF: LiteralString = (
+    "from pg_db_role_setting where setrole = (select oid from pg_roles where rolname = %s)"
+)
+# If the role switches to a third one itself, that setting stays.
+_ACTING: LiteralString = f"""(
+select setdatabase, setconfig {_SETTINGS_OF} and setdatabase <> 0
+union all select 0::oid,
+  case when exists (select from unnest(own) one where one ~ '^role=') then own
+  else own || ('role=' || %s::text) end
+from (select (select setconfig {_SETTINGS_OF} and setdatabase = 0) as own) as everywhere)"""  # noqa: S608
+
 
 @dataclass(frozen=True, slots=True)
 class RoleSeen:
@@ -181,6 +192,26 @@ class RoleStatements(Statements):
         for group, grantor in memberships:
             statement = f"grant {{}} to {{}} with inherit {option} granted by {{}}"
             self._execute(statement, group, name, grantor)
+
+    def acts_as(self, name: str, other: str) -> bool:
+        """Whether a role has exactly the settings that `act_as` gives it."""
+        own: LiteralString = f"select setdatabase, setconfig {_SETTINGS_OF}"
+        differences = f"({own} except {_ACTING}) union all ({_ACTING} except {own})"
+        return not self.rows(f"select 1 from ({differences}) d", name, *[other] * 6, name)  # noqa: S608
+
+    def act_as(self, name: str, other: str) -> None:
+        """Give a role the settings of another, and have its sessions switch to that one.
+
+        They are copied within the catalog, since they may hold secrets.
+        """
+        with self.transaction():
+            self.rows(f"delete {_SETTINGS_OF}", name)
+            self.rows(
+                "insert into pg_db_role_setting select setdatabase, oid, setconfig"  # noqa: S608
+                f" from pg_roles, {_ACTING} as settings where rolname = %s",
+                *[other] * 3,
+                name,
+            )
 
     def end_expiry(self, name: str) -> None:
         """Have a role's password be valid for ever."""

@@ -54,13 +54,13 @@ def resource_of(target: Target, groups: Groups) -> Resource | None:
         COPIES: Attribute(NONE, OnChange.RELOAD, copies),
     }
     cluster = () if target.scope is None else (target.scope.address,)
-    names = dict.fromkeys((*target.servers, *_consoles(target, groups)))
+    names = dict.fromkeys((*target.servers, *consoles_of(target, groups)))
     after = (target.address, *cluster, *(f"machine.{name}" for name in names))
     address = f"{POOLING}.{target.address.partition('.')[2]}"
     return Resource(address, POOLING, attributes, after, body=target)
 
 
-def _consoles(target: Target, groups: Groups) -> dict[str, Login]:
+def consoles_of(target: Target, groups: Groups) -> dict[str, Login]:
     """How to log in to the target's poolers, by machine."""
     if target.scope is not None:
         return console_logins(target.scope.poolers)
@@ -115,7 +115,7 @@ def await_logins(groups: Groups, previous: Previous) -> None:
     Poolers and servers that do not answer are left to `status`. Raises `NotReady`.
     """
     for target in targets(groups).values():
-        if consoles := _consoles(target, groups):
+        if consoles := consoles_of(target, groups):
             together(partial(_await_logins, target, previous), consoles)
 
 

@@ -137,6 +137,9 @@ def _of_role(role: Role, digest: Digest) -> Iterator[tuple[str, Attribute]]:
     if role.bypassrls is not None:
         label = f"right of role {name} to bypass row-level security"
         yield f"bypassrls:{name}", Attribute(role.bypassrls, OnChange.RELOAD, label)
+    if role.acts_as is not None:
+        label = f"settings of role {name}"
+        yield f"acts_as:{name}", Attribute(f"those of {role.acts_as}", OnChange.RELOAD, label)
 
 
 def _of_database(database: Database) -> Iterator[tuple[str, Attribute]]:
@@ -233,6 +236,9 @@ def _role_seen(
         yield f"inherit:{role.name}", mixed if there.inherits_otherwise else there.inherit
     if role.bypassrls is not None and not role.drop:
         yield f"bypassrls:{role.name}", there.bypassrls
+    if role.acts_as is not None:
+        acts = server.acts_as(role.name, role.acts_as)
+        yield f"acts_as:{role.name}", f"those of {role.acts_as}" if acts else "others"
 
 
 def hindered(
@@ -367,6 +373,8 @@ def _roles(server: PostgresClient, wanted: Sequence[Role], there: Mapping[str, R
             _role(server, role, there.get(role.name))
     for role in wanted:  # once all of them are there
         _join(server, role, there[role.name].member_of if role.name in there else ())
+        if role.acts_as is not None and not server.acts_as(role.name, role.acts_as):
+            server.act_as(role.name, role.acts_as)
 
 
 def _join(server: PostgresClient, role: Role, groups: Collection[str]) -> None:

@@ -23,6 +23,7 @@ from pgstead.certificates import (
 from pgstead.certificates.types import LIFETIME_HOURS, RESERVE_HOURS, UNATTENDED_HOURS
 from pgstead.certificates.verification import for_strict_verifiers
 from pgstead.engine.secrets import trust
+from pgstead.engine.secrets.rotation import organization
 from pgstead.engine.secrets.rows import Row, Rows
 from pgstead.errors import SpecError, StateError
 
@@ -30,8 +31,8 @@ from pgstead.errors import SpecError, StateError
 class Authorities:
     """Authorities by name: a user's own, or created when first needed and stored in `rows`."""
 
-    def __init__(self, rows: Rows, now: datetime) -> None:
-        self._rows, self._now = rows, now
+    def __init__(self, rows: Rows, now: datetime, rotation: int = 1) -> None:
+        self._rows, self._now, self._rotation = rows, now, rotation
         self._wanted: dict[str, Authority] = {}
         self._untried: dict[str, Authority] = {}
         """The user's own authorities, by certificate, until strict verification was tried."""
@@ -57,6 +58,8 @@ class Authorities:
                     self._untried[given.certificate] = given
         if name not in self._wanted:
             place = name if source == 1 else f"{name}/{source}"
+            if self._rotation > 1:
+                place += f"/rotation-{self._rotation}"
             row = self._rows.get(f"authority/{place}", lambda: self._make(name))
             self._wanted[name] = Authority(row["certificate"], row["key"])
         return self._wanted[name]
@@ -73,7 +76,7 @@ class Authorities:
         return internal
 
     def _make(self, name: str) -> Row:
-        made = make_authority(name, "pgstead", now=self._now)
+        made = make_authority(name, organization(self._rotation), now=self._now)
         return {"certificate": made.certificate, "key": made.key}
 
     def certificates(self) -> dict[str, str]:

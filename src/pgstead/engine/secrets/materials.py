@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
 from pgstead.engine.addresses import Addresses, Allocate
 from pgstead.engine.secrets.authorities import Authorities
+from pgstead.engine.secrets.rotation import OVERLAPPING, Rotation, replaces
 from pgstead.engine.secrets.rows import MaterialStore, Row, Rows
 
 PASSWORD_BYTES = 24
@@ -40,7 +41,8 @@ BACKUP_DEFAULTS = "backup-defaults"
 _DIGEST_KEY = "digest-key"
 _SECRET_FIELDS = ("password", "key")
 _TRIED = "tried"
-_GENERATION = "generation"
+_GENERATION, _ROTATION = "generation", "rotation"
+_FORMER, _RETIRING = "former", "retiring"
 
 
 class StoredMaterials:
@@ -49,7 +51,8 @@ class StoredMaterials:
     `allocate` gives free addresses for machines (see a platform's `allocate`); `passwords` are from
     the stack file, and `hosts` the addresses of hosts that machines share, if they do. `clock`
     gives the time in UTC, `random` a number of random bytes. `generations` are those of the stack
-    file's `passwords`. Raises `StateError` if the encryption key is missing or wrong.
+    file's `passwords`, and `rotation` is its own. Raises `StateError` if the encryption key is
+    missing or wrong.
     """
 
     def __init__(
@@ -62,6 +65,7 @@ class StoredMaterials:
         clock: Callable[[], datetime] = lambda: datetime.now(UTC),
         random: Callable[[int], bytes] = secrets.token_bytes,
         generations: Mapping[str, int] | None = None,
+        rotation: int = 1,
     ) -> None:
         self._generations = dict(generations or {})
         self._asked_generations: dict[str, int] = {}
@@ -70,7 +74,8 @@ class StoredMaterials:
         self._guard = threading.RLock()
         self._rows = Rows(store)
         self._rows.ask(_DIGEST_KEY)
-        self._authorities = Authorities(self._rows, clock())
+        self.rotation = Rotation(self._rows, rotation, self.digest)
+        self._authorities = Authorities(self._rows, clock(), self.rotation.number)
         self._addresses = Addresses(self.addresses(), allocate, hosts)
 
     # -- for modules
@@ -89,19 +94,65 @@ class StoredMaterials:
         """The password from the stack file, the stored one, or else `first` or a generated one.
 
         A higher generation than the stored one replaces it. A lower one does not, so an outdated
-        stack file locks no application out.
+        stack file locks no application out. A rotation replaces those of pgstead itself.
         """
         with self._guard:
             if name in self._passwords:
                 self._rows.ask(f"password/{name}")
-                return self._passwords[name]
-            row = self._rows.get(f"password/{name}", lambda: self._new_password(first))
+                return self._with_overlap(name, self._passwords[name])
             generation = max(generation, self._generations.get(name, 1))
             self._asked_generations[name] = generation
-            if generation > row.get(_GENERATION, 1):
-                row = {**self._new_password(None), _GENERATION: generation}
+            wanted = {_GENERATION: generation}
+            if replaces(name):
+                wanted[_ROTATION] = self.rotation.number
+            stored = self._rows.find(f"password/{name}")
+            row = self._rows.get(f"password/{name}", lambda: self._new_password(first))
+            if higher := {key: one for key, one in wanted.items() if one > row.get(key, 1)}:
+                row = {**row, **self._new_password(None), **higher}
                 self._rows.keep(f"password/{name}", row)
-            return str(row["password"])
+            return self._with_overlap(name, str(row["password"]), stored)
+
+    def _with_overlap(self, name: str, password: str, stored: Row | None = None) -> str:
+        """Keep the values that this one replaces, if machines may still have them."""
+        if name in OVERLAPPING:
+            self._rows.ask(f"in-use/{name}")
+            before = self._rows.find(f"in-use/{name}") or stored
+            if before and before["password"] != password:
+                known = passwords_in(before)[-1 if before.get(_RETIRING) else 0 :]
+                former = [one for one in known if one != password]
+                self._rows.keep(f"in-use/{name}", {"password": password, _FORMER: former})
+        return password
+
+    def former_passwords(self, name: str) -> tuple[str, ...]:
+        """The values that still work beside an `OVERLAPPING` password, oldest first."""
+        with self._guard:
+            row = self._in_use(name)
+            return () if row.get(_RETIRING) else tuple(row.get(_FORMER, ()))
+
+    def replaced_by(self, password: str) -> tuple[str, ...]:
+        """The same, for whoever knows only the password's value."""
+        with self._guard:
+            rows = self._rows.of_kind("in-use").items()
+            names = [name for name, row in rows if row["password"] == password]
+            return tuple(one for name in names for one in self.former_passwords(name))
+
+    def is_retiring(self, name: str) -> bool:
+        """Whether its former values stop working with this run."""
+        with self._guard:
+            return bool(self._in_use(name).get(_RETIRING))
+
+    def _in_use(self, name: str) -> Row:
+        return self._rows.find(f"in-use/{name}") or {}
+
+    def mark_replaced(self, name: str, *, retiring: bool = False) -> None:
+        """Record that all machines have that password; saved at once.
+
+        With `retiring`, they have its former values too, until the next run.
+        """
+        with self._guard:
+            password = self.password(name)
+            row = {**self._in_use(name), _RETIRING: True} if retiring else {"password": password}
+            self._rows.write({f"in-use/{name}": row})
 
     def has_password(self, name: str) -> bool:
         """Whether the stack file gives one of that name, or one was generated."""
@@ -262,6 +313,7 @@ class StoredMaterials:
             values = set(self._passwords.values())
             values |= {row[key] for row in self._rows for key in _SECRET_FIELDS if key in row}
             values |= {each for row in self._rows for each in row.get(_TRIED, ())}
+            values |= {each for row in self._rows for each in row.get(_FORMER, ())}
             values |= self._authorities.keys()
         lines = {line for value in values if "\n" in value for line in value.splitlines()}
         return {each for each in values | lines if each and not each.startswith("-----")}
@@ -300,6 +352,11 @@ class StoredMaterials:
             return (*self._authorities.warnings, *self._idle_generations())
 
     def _idle_generations(self) -> Iterator[str]:
+        if (number := self.rotation.number) > self.rotation.wanted:
+            yield (
+                f"the stack has had rotation {number}, although the stack file says"
+                f" {self.rotation.wanted}: write {number} there, or {number + 1} for another one"
+            )
         for name, generation in self._generations.items():
             if generation > 1 and name not in self._asked_generations:
                 yield (
@@ -341,6 +398,11 @@ class StoredMaterials:
 
     def _new_password(self, given: str | None) -> Row:
         return {"password": given or _to_text(self._random(PASSWORD_BYTES))}
+
+
+def passwords_in(row: Row) -> tuple[str, ...]:
+    """A row's former passwords, if it has any, and then its present one."""
+    return (*row.get(_FORMER, ()), row["password"])
 
 
 def _to_text(random: bytes) -> str:

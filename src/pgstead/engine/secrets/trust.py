@@ -95,7 +95,10 @@ _BEFORE = {
 }
 _AFTER = {
     RotationAction.TRUST: "give the new ca.crt to other clients, then run `pgstead up` again",
-    RotationAction.SIGN: "run `pgstead up` again to stop trusting the old one",
+    RotationAction.SIGN: (
+        "issue new client certificates, if you use any; then run `pgstead up` again to stop"
+        " trusting the old one"
+    ),
 }
 
 

@@ -12,7 +12,7 @@ import logging
 import secrets
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -70,8 +70,8 @@ class Keepers(Protocol):
     def leaving(self, state: State) -> Mapping[str, Send]:
         """Former keepers that outlive the machines that the state still has on them."""
 
-    def announce(self, state: State, version: Version, passphrase: str) -> None:
-        """Write the labels, as far as possible."""
+    def announce(self, state: State, version: Version, passphrase: str) -> Collection[str]:
+        """Write the labels, as far as possible; gives the keepers that have them."""
 
 
 def passphrase_in(materials: Mapping[str, bytes]) -> str | None:
@@ -387,6 +387,14 @@ class Sharing:
         self.stores = True
         if not self.is_stored:
             self._on_write(at_once=True)
+
+    def label_now(self) -> Collection[str] | None:
+        """Store the state and label the keepers; gives those that were. None without labels."""
+        with self._guard:
+            self._store()
+            if self._version is None or not self.stores:
+                return None
+            return self.keepers.announce(self.state, self._version, self._passphrases()[0])
 
     def withdraw(self, *, for_good: bool) -> None:
         """Remove the copies at release; a later `up` stores new ones, unless `for_good`."""

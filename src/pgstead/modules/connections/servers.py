@@ -87,15 +87,18 @@ def _budget(server: Server, poolers: int) -> Budget:
     else:
         roles, databases, own = dict(server.roles), server.databases, 0
         names = {server.postgres_database} - {"postgres"}
-    logins = [one for one in roles.values() if one.login and not (one.drop or one.superuser)]
+    logins = {
+        name: one for name, one in roles.items() if one.login and not (one.drop or one.superuser)
+    }
     return Budget(
         connections_of(given.items()),
         reserved=number(SUPERUSERS, DEFAULT_RESERVE) + number(POOLERS, 0),
         own=own,
-        roles=len(logins),
+        # A second login takes over the clients of its role, and must not lower any limit.
+        roles=len({one.acts_as or name for name, one in logins.items()}),
         databases=len(names | {name for name, one in databases.items() if not one.drop}),
         poolers=poolers,
-        granted=max((one.connection_limit or 0 for one in logins), default=0),
+        granted=max((one.connection_limit or 0 for one in logins.values()), default=0),
     )
 
 

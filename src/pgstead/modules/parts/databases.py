@@ -14,6 +14,7 @@ from pgstead.spec.databases import (
     DeclaredGrant,
     DeclaredRole,
     DeclaredSlot,
+    second_logins,
 )
 
 
@@ -31,6 +32,8 @@ def with_declared(
     there = {role.name: role for role in access.roles}
     for name, role in roles.items():
         there[name] = _role(name, role, there.get(name), context, owner)
+    for name, other in second_logins(roles).items():
+        there[name] = _acting_as(there[name], there[other])
     if context.budget and context.budget.limits:
         limits = context.budget.limits
         there |= {
@@ -52,6 +55,18 @@ def with_declared(
     return replace(access, roles=tuple(there.values()), databases=tuple(held.values()))
 
 
+def _acting_as(login: Role, role: Role) -> Role:
+    """PostgreSQL checks `replication` and the limit before a session switches to `role`."""
+    limit = login.connection_limit
+    return replace(
+        login,
+        acts_as=role.name,
+        member_of=(role.name,),
+        replication=login.replication or role.replication,
+        connection_limit=(role.connection_limit or None) if limit is None else limit,
+    )
+
+
 def _is_application(role: Role) -> bool:
     return role.login and not (role.drop or role.superuser or role.managed_by_patroni)
 
@@ -63,7 +78,8 @@ def declared_slots(slots: Mapping[str, DeclaredSlot]) -> tuple[Slot, ...]:
 
 def database_creators(roles: Mapping[str, DeclaredRole]) -> list[str]:
     """The roles that log in to create databases."""
-    return [name for name, one in roles.items() if one.createdb and one.login and not one.drop]
+    used = {one.acts_as or name for name, one in roles.items() if one.login and not one.drop}
+    return [name for name, one in roles.items() if one.createdb and name in used]
 
 
 def _owner(name: str, roles: Mapping[str, Role], before: Database | None) -> str | None:

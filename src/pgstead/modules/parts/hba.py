@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 
 from pgstead.agent.common.sql import quote_ident
@@ -30,6 +30,7 @@ def hba_lines(
     logical: bool = False,
     creators: Sequence[str] = (),
     closed: bool = False,
+    second_logins: Mapping[str, str] | None = None,
 ) -> list[str]:
     """Lines that allow logins from those networks, with TLS and a password, and no others.
 
@@ -40,7 +41,8 @@ def hba_lines(
     log in. Clients of `balancers` have their addresses: the rules hold for them, from wherever they
     come. With `logical` slots, standbys also log in to the database postgres, to copy them.
     Rules also lead `creators` of databases to where test runners connect. A `closed` server has
-    only the lines that Patroni, the standbys and pgstead need.
+    only the lines that Patroni, the standbys and pgstead need. A rule for a role also holds for its
+    `second_logins`.
     """
     if closed:
         own, rules = (), ()
@@ -61,7 +63,7 @@ def hba_lines(
         ruled = [
             line
             for rule in (*rules, *_for_tests(rules, creators))
-            for line in _ruled(rule, through)
+            for line in _ruled(rule, through, second_logins or {})
         ]
         last = [] if own else ["host all all all reject"]
         return [local, *first, *ruled, *own, *last]
@@ -84,10 +86,11 @@ def _for_tests(rules: Sequence[Rule], creators: Sequence[str]) -> Iterator[Rule]
             yield rule.model_copy(update={"roles": roles, "databases": ("postgres", *tests)})
 
 
-def _ruled(rule: Rule, through: Iterable[str]) -> Iterator[str]:
+def _ruled(rule: Rule, through: Iterable[str], second_logins: Mapping[str, str]) -> Iterator[str]:
     """The lines of one rule; a list in them has no blanks."""
     databases = ",".join(map(_word, rule.databases)) or "all"
-    roles = ",".join(map(_word, rule.roles)) or "all"
+    seconds = (name for name, role in second_logins.items() if role in rule.roles)
+    roles = ",".join(map(_word, (*rule.roles, *seconds))) or "all"
     method = "cert" if rule.by == "certificate" else "scram-sha-256"
     for net in dict.fromkeys((*(rule.networks or ANYWHERE), *through)):
         yield f"hostssl {databases} {roles} {net} {method}"

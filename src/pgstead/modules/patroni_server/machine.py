@@ -91,6 +91,7 @@ from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Pos
 from pgstead.modules.upgrades import way_back_software
 from pgstead.passwords import unambiguous
 from pgstead.render import joined_program, render
+from pgstead.spec.databases import second_logins
 from pgstead.spec.parameters.durability import durability_warnings
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
@@ -581,6 +582,7 @@ def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
         pooled=postgres.pooler_password is not None,
         logical=is_logical(postgres),
         creators=database_creators(postgres.roles),
+        second_logins=second_logins(postgres.roles),
         closed=patroni.scope in context.closed,
     )
 

@@ -208,9 +208,9 @@ class Postgres(Model):
 
     @model_validator(mode="after")
     def _names_are_free(self) -> Self:
-        if found := tuple(refusals(self.roles, self.databases, (*cluster.OWN_ROLES, POOLER))):
-            raise Problems(found)
         name = self.application.role if self.application else None
+        if found := tuple(refusals(self.roles, self.databases, (*cluster.OWN_ROLES, POOLER), name)):
+            raise Problems(found)
         if name in self.roles and self.roles[name].generation > 1:
             words = "has no use: the password of this role is `application.password`"
             raise Problems([(("roles", name, "generation"), words)])

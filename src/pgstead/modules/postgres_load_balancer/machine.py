@@ -376,7 +376,7 @@ def _configuration(
             (page, host_port(context.facts.peer_address(ip), context.facts.port(port)))
             for page, ip, port in _pages(haproxy)
         ],
-        known=_digest(haproxy.metrics) if haproxy.metrics else "",
+        known=_digests(haproxy.metrics, context) if haproxy.metrics else "",
         # At a site that follows, a standby leader answers this too: the pooler, the virtual address
         # and the fallback for reads then work as ever, and PostgreSQL refuses writes.
         leader_path="/leader" if context.other_site else "/primary",
@@ -401,10 +401,11 @@ def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str, int]]:
         yield f"etcd/{member.name}", member.ip, ETCD_PORT
 
 
-def _digest(metrics: MetricsWithPassword) -> str:
-    """The hash that HAProxy compares a login with: it never has the password itself."""
-    login = f"{METRICS_USER}:{reveal(metrics.password)}"
-    return sha256(login.encode()).hexdigest().upper()
+def _digests(metrics: MetricsWithPassword, context: Context) -> str:
+    """The hashes that HAProxy compares a login with: it never has a password itself."""
+    password = reveal(metrics.password)
+    logins = (f"{METRICS_USER}:{one}" for one in (password, *context.replaced_by(password)))
+    return " ".join(sha256(login.encode()).hexdigest().upper() for login in logins)
 
 
 def _retries(haproxy: HAProxy) -> int:

@@ -38,6 +38,7 @@ from pgstead.modules.postgres_server.installation import (
 )
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.spec.access import shut_out
+from pgstead.spec.databases import second_logins
 from pgstead.spec.parameters.durability import durability_warnings
 
 
@@ -137,6 +138,7 @@ def _shared_files(
         balancers=[address] if pooled else [],
         pooled=pooled,
         creators=database_creators(variables.roles),
+        second_logins=second_logins(variables.roles),
         closed=variables.name in context.closed,
     )
     return (
@@ -245,7 +247,8 @@ def _networks(variables: PostgresServer, context: Context) -> Iterator[str]:
             " pooler.allow_from whose clients the connection pooler accepts."
         )
     if not variables.pg_hba:
-        logins = [name for name, role in variables.roles.items() if role.login and not role.drop]
+        roles = variables.roles.items()
+        logins = [role.acts_as or name for name, role in roles if role.login and not role.drop]
         for role in shut_out(variables.access, logins):
             yield f"access: no rule lets the role {role} in."
     if variables.allowed_networks is None and not context.facts.shares_kernel:

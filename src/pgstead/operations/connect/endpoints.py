@@ -238,8 +238,13 @@ def _administrator(access: PostgresAccess, database: str | None) -> tuple[Role, 
 
 
 def _identity(access: PostgresAccess, role: str | None, database: str | None) -> tuple[Role, str]:
-    """The role and the database to connect to: the application's, or the superuser's."""
-    roles = {one.name: one for one in access.roles if one.login and not one.drop}
+    """The role and the database to connect to: the application's, or the superuser's.
+
+    For a role that may not log in, it is the first one that acts as it.
+    """
+    logins = [one for one in access.roles if one.login and not one.drop]
+    roles = {one.acts_as: one for one in reversed(logins) if one.acts_as}
+    roles |= {one.name: one for one in logins if not (one.is_locked_out and one.name in roles)}
     databases = {one.name: one.owner for one in access.databases if not one.drop}
     if role is not None:
         if role not in roles:

@@ -146,11 +146,13 @@ class Session:
             self.state.stack_id,
             self.file,
             recorded=self.state.recorded,
-            secret=self._secret,
+            secret=self.secret,
         )
 
-    def _secret(self, name: str) -> str:
-        return self.materials.password(name)
+    def secret(self, name: str) -> str:
+        """A password for the platform: a line for each former value that still works, then it."""
+        password = self.materials.password(name)
+        return "\n".join((*self.materials.former_passwords(name), password))
 
     @cached_property
     def facts(self) -> Facts:
@@ -170,7 +172,12 @@ class Session:
         hosts = self.platform.addresses if isinstance(self.platform, SharesAddresses) else ()
         generations = {name: one.generation for name, one in self.stack.passwords.items()}
         made = StoredMaterials(
-            vault, allocate=self._allocate, passwords=given, hosts=hosts, generations=generations
+            vault,
+            allocate=self._allocate,
+            passwords=given,
+            hosts=hosts,
+            generations=generations,
+            rotation=self.stack.rotation,
         )
         if self.sharing is not None:
             # Beside a staging copy, the passphrase in the environment is that of its original.
@@ -202,6 +209,7 @@ class Session:
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
             closed=self.journal.closed,
             is_staging=self.stack.staging is not None,
+            replaced_by=self.materials.replaced_by,
         )
         made = build(self.stack, context, self._editions)
         redaction.remember(self.materials.secrets() | made.secrets)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from pgstead import agent, deadline, redaction
 from pgstead.engine.plan import MACHINE
 from pgstead.engine.resource import Recorded
+from pgstead.engine.secrets.materials import passwords_in
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.copies import Label, Version
 from pgstead.engine.state.sharing import LOOK_SHARE, needs_passphrase
@@ -100,8 +101,10 @@ class HostKeepers:
             if not deployment.is_wanted(one) and wanted.isdisjoint(map(one.get, _ADDRESSES))
         }
 
-    def announce(self, state: State, version: Version, passphrase: str) -> None:
+    def announce(self, state: State, version: Version, passphrase: str) -> Collection[str]:
         """Hosts have no labels."""
+        del state, version, passphrase
+        return ()
 
 
 @dataclass
@@ -141,7 +144,9 @@ class GuestKeepers:
             self._unsealed = label.secret(passphrases)
             if self._unsealed is None:
                 raise needs_passphrase(self.stack.name, tried=bool(passphrases))
-            redaction.remember([self._unsealed])
+        elif label.version != Version.parse(state.shared() or ""):  # it may have newer keys
+            self._unsealed = label.secret(passphrases)
+        redaction.remember((self._unsealed or "").split("\n"))
         names = [one.machine for one in self._found]
         if self.wake and not state.recorded():
             for_each(self._platform().start, names)
@@ -195,17 +200,20 @@ class GuestKeepers:
         del state
         return {}
 
-    def announce(self, state: State, version: Version, passphrase: str) -> None:
+    def announce(self, state: State, version: Version, passphrase: str) -> Collection[str]:
         """Label each machine; one whose host is down is labelled by a later command."""
         platform = self._platform()
         assert isinstance(platform, HasLabels)  # noqa: S101 - libvirt or OpenStack
-        text = str(Label.of(version, _stored_secret(state) or "", passphrase))
+        stored, given = (_stored_secret(state) or "").split("\n"), self.stack.password(MATERIAL)
+        text = str(Label.of(version, "\n".join(one for one in stored if one != given), passphrase))
 
-        def label(machine: str) -> None:
+        def label(machine: str) -> bool:
             with suppress(PgsteadError):
                 platform.set_label(machine, text)
+                return True
+            return False
 
-        for_each(label, self.of(state))
+        return [machine for machine, is_done in for_each(label, self.of(state)).items() if is_done]
 
     def _send(self, machine: str, words: Sequence[str], text: str) -> str:
         way, command = self._platform().reach(machine), _command(self.stack.name, words)
@@ -235,13 +243,16 @@ class GuestKeepers:
         return found | (state.recorded() if state and (self._is_ours(state) or not found) else {})
 
     def _secret(self, name: str) -> str:
-        known = self.stack.password(name) or self._unsealed
-        return known or (self._state and _stored_secret(self._state)) or ""
+        """All that may open a machine: this command or another may be renewing the keys."""
+        stored = _stored_secret(self._state) if self._state else None
+        known = "\n".join(filter(None, (stored, self._unsealed, self.stack.password(name))))
+        return "\n".join(dict.fromkeys(known.split("\n")))
 
 
 def _stored_secret(state: State) -> str | None:
-    """The secret of pgstead's SSH keys; None if the working copy's key is lost."""
+    """The secrets of pgstead's SSH keys, one in a line; None if the working copy's key is lost."""
     with suppress(StateError):
-        row = Vault(state).load().get(f"password/{MATERIAL}")
-        return str(json.loads(row)["password"]) if row else ""
+        rows = Vault(state).load()
+        row = rows.get(f"in-use/{MATERIAL}") or rows.get(f"password/{MATERIAL}")
+        return "\n".join(passwords_in(json.loads(row))) if row else ""
     return None

@@ -11,8 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from pgstead import redaction
+from pgstead.engine.secrets.rotation import SSH_KEYS
 
-MATERIAL = "ssh-keys"
+MATERIAL = SSH_KEYS
 """The name of the secret that all keys are derived from."""
 
 _KIND = b"ssh-ed25519"
@@ -28,7 +29,10 @@ class SshKey:
 
 @dataclass(frozen=True)
 class Keys:
-    """The stack's SSH keys; `secret` gives the secret of that name."""
+    """The stack's SSH keys; `secret` gives the secret of that name.
+
+    While the keys are being renewed, it gives a line for each secret, and the newest is the last.
+    """
 
     secret: Callable[[str], str]
 
@@ -38,11 +42,26 @@ class Keys:
 
     def admin(self) -> SshKey:
         """The key that pgstead logs in with."""
-        return derived(self.secret(MATERIAL), "admin")
+        return self.admins()[-1]
+
+    def admins(self) -> list[SshKey]:
+        """All that a machine may accept."""
+        return self._all("admin")
 
     def host(self, machine: str) -> SshKey:
         """The host key, by which a machine proves its identity."""
-        return derived(self.secret(MATERIAL), f"host {machine}")
+        return self.hosts(machine)[-1]
+
+    def hosts(self, machine: str) -> list[SshKey]:
+        """All that a machine may show."""
+        return self._all(f"host {machine}")
+
+    def newest(self) -> Keys:
+        """Without the former ones."""
+        return Keys(lambda name: self.secret(name).rpartition("\n")[2])
+
+    def _all(self, use: str) -> list[SshKey]:
+        return [derived(secret, use) for secret in self.secret(MATERIAL).split("\n")]
 
 
 def derived(secret: str, use: str) -> SshKey:

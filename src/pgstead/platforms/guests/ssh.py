@@ -6,21 +6,28 @@ the owner's own ssh, each machine gets the stack's new keys.
 
 from __future__ import annotations
 
+import secrets
 import shlex
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from pgstead.errors import CommandFailed, PlatformError
+from pgstead.machine import File
 from pgstead.platforms.cloud_init.places import conventional_text
 from pgstead.platforms.guests.keys import Keys
 from pgstead.reach.base import Reach
+from pgstead.reach.guest import GuestReach, from_file
 from pgstead.render import render
 from pgstead.run import run
+from pgstead.waiting import wait
 
 SSH = "ssh"
 """The folder for keys, in the stack's own."""
+
+LOGIN_SECONDS = 30.0
 
 SshWays = Callable[[str, str, str], Reach]
 """Gives the way into a machine, from its name, address and first user."""
@@ -35,12 +42,12 @@ def ssh_ways(keys: Keys, folder: Path, private_key: Path | None) -> SshWays:
             SshTarget,
             sockets_folder,
             ssh_reach,
-            write_keys,
+            with_keys,
         )
 
         target = SshTarget(machine, address, user, folder / SSH, sockets_folder())
-        private = own if own is not None else keys.admin().private
-        write_keys(target, private_key=private, host_key=keys.host(machine).public)
+        private = [own] if own is not None else [one.private for one in keys.admins()]
+        target = with_keys(target, private, [one.public for one in keys.hosts(machine)])
         return ssh_reach(target, conventional_text)
 
     return enter
@@ -79,15 +86,65 @@ def let_in(doors: Sequence[Login], owner: str, keys: Keys) -> None:
     for door in doors:
         _as_owner(door, owner, "true\n")
     for door in doors:
-        text = render(
-            "pgstead.agent",
-            "guests/let-in.sh.j2",
-            host=keys.host(door.machine),
-            admin=keys.admin(),
-            user=door.user,
-            word=shlex.quote,
-        )
-        _as_owner(door, owner, text)
+        _as_owner(door, owner, _script("let-in", door.machine, door.user, keys.newest()))
+
+
+def renew(way: Reach, machine: str, user: str, keys: Keys, private_key: Path | None) -> None:
+    """Give a machine the newest keys, and remove the others once a login with these has worked.
+
+    Raises `PgsteadError`. Wherever it ends, `keys` open the machine.
+    """
+    from pgstead.reach.ssh import SshTransport  # noqa: PLC0415 - start-up time
+
+    transport = way.transport if isinstance(way, GuestReach) else None
+    target = transport.target if isinstance(transport, SshTransport) else None
+    user = target.user if target else user
+    _as_root(way, machine, _script("let-in", machine, user, keys))
+    if target is not None:
+        with TemporaryDirectory(prefix="pgstead-") as folder:
+            enter = ssh_ways(keys.newest(), Path(folder), private_key)
+            _await_login(enter(machine, target.address, user), machine)
+    _as_root(way, machine, _script("shut-out", machine, user, keys))
+
+
+def _await_login(way: Reach, machine: str) -> None:
+    """Sshd does not listen while it reloads."""
+    failure = [""]
+
+    def logs_in() -> bool:
+        try:
+            return way.run(["true"]).code == 0
+        except PlatformError as error:
+            failure[0] = error.message
+            return False
+
+    try:
+        what = f"{machine} to accept the new SSH keys"
+        wait(logs_in, deadline=LOGIN_SECONDS, what=what, error=lambda: failure[0], interval=(1, 3))
+    finally:
+        if isinstance(way, GuestReach):
+            way.close()
+
+
+def _script(name: str, machine: str, user: str, keys: Keys) -> str:
+    """`former` are the options with which grep finds the former keys."""
+    former = (word for one in keys.admins()[:-1] for word in ("-e", one.public.split()[1]))
+    return render(
+        "pgstead.agent",
+        f"guests/{name}.sh.j2",
+        host=keys.host(machine),
+        admin=keys.admin(),
+        former=shlex.join(former),
+        user=user,
+        word=shlex.quote,
+    )
+
+
+def _as_root(way: Reach, machine: str, script: str) -> None:
+    """Through a file in memory: the script holds a key, and a guest agent has no standard input."""
+    path = f"/run/pgstead-keys.{secrets.token_hex(4)}"
+    way.push(File(path, script, mode=0o600, secret=True))
+    way.run(from_file(path, ["sh", "-s"])).check(f"{machine} cannot be given new SSH keys", lines=2)
 
 
 def _as_owner(door: Login, owner: str, script: str) -> None:

@@ -1,0 +1,119 @@
+"""Clients that stay while secrets change, and the sessions of somebody who has left."""
+
+from __future__ import annotations
+
+import base64
+import re
+import select
+import ssl
+import threading
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from textwrap import dedent
+from typing import Any
+
+import psycopg
+import pytest
+import yaml
+
+from pgstead.waiting import wait
+from support.stack import Stack
+from support.stack_edits import edit
+
+PAGE = Path(__file__).parents[2] / "docs/security.md"
+
+
+def recipe() -> list[dict[str, Any]]:
+    """The edits of the stack file, as the manual prints them."""
+    section = PAGE.read_text().partition("## When somebody leaves")[2]
+    blocks = re.findall(r"```yaml\n(.*?) *```", section, re.DOTALL)
+    return [yaml.safe_load(dedent(block)) for block in blocks]
+
+
+def follow(stack: Stack, step: dict[str, Any]) -> str:
+    """Edit the file and run `up`; gives all that it has said, in one line."""
+    edit(
+        stack,
+        **{key: one for key, one in step.items() if key != "cluster"},
+        **step.get("cluster", {}),
+    )
+    done = stack.run("up", str(stack.file), "--yes")
+    return " ".join((done.stderr + done.stdout).split())
+
+
+def ask(dsn: str, statement: str = "select current_user::text") -> Any:
+    with psycopg.connect(dsn, autocommit=True, connect_timeout=60) as connection:
+        cursor = connection.execute(statement.encode())
+        return cursor.fetchall()[0][0] if cursor.description else None
+
+
+def assert_ended(session: psycopg.Connection[Any]) -> None:
+    with pytest.raises(psycopg.Error):
+        session.execute("select 1")
+
+
+def assert_unanswered(session: psycopg.Connection[Any]) -> None:
+    """For a client of PgBouncer 1.18, which cannot disconnect it, and lets it wait."""
+    connection = session.pgconn
+    with suppress(psycopg.Error):
+        connection.send_query(b"select 'answered'")
+        if select.select([connection.socket], [], [], 3)[0]:
+            connection.consume_input()
+            result = None if connection.is_busy() else connection.get_result()
+            assert result is None or result.error_message
+
+
+def scrape(address: str, password: str, ca: str) -> None:
+    """Raises `OSError` unless the load balancer serves its metrics."""
+    login = base64.b64encode(f"prometheus:{password}".encode()).decode()
+    request = urllib.request.Request(
+        f"https://{address}/haproxy", headers={"Authorization": f"Basic {login}"}
+    )
+    context = ssl.create_default_context(cadata=ca)
+    try:
+        urllib.request.urlopen(request, context=context, timeout=60).close()
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
+
+
+@dataclass
+class Client:
+    """Does its `work` again and again, and keeps the errors."""
+
+    work: Callable[[], object]
+    rounds: int = 0
+    errors: list[str] = field(default_factory=list)
+
+    def goes_on(self) -> None:
+        before = self.rounds
+        wait(lambda: self.rounds > before + 2, deadline=120, what="a client's next rounds")
+
+
+@contextmanager
+def repeating(work: Callable[[], object]) -> Iterator[Client]:
+    """None of its rounds may fail."""
+    client, stop = Client(work), threading.Event()
+
+    def repeat() -> None:
+        while not stop.wait(0.3):
+            try:
+                client.work()
+            except (psycopg.Error, OSError) as error:
+                client.errors.append(repr(error))
+            client.rounds += 1
+
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        client.goes_on()
+        yield client
+        client.goes_on()
+    finally:
+        stop.set()
+        thread.join()
+    assert client.errors == []
