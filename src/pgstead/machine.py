@@ -279,8 +279,10 @@ class Size:
 class Capacity:
     """What a machine has now: memory, and room on the data's disk if that is known, in MiB.
 
-    `other_servers` are PostgreSQL servers of other stacks that share it. `wal_disk` is the size of
-    the disk of pg_wal, if that is not the data's.
+    `other_servers` are PostgreSQL servers of other stacks that take an equal share of it, and
+    `given_away` is the memory of those that name their share. `shares` has the memory that each
+    other stack is sized to now. `wal_disk` is the size of the disk of pg_wal, if that is not the
+    data's.
     """
 
     memory: int
@@ -289,6 +291,8 @@ class Capacity:
     rotating: bool = False
     other_servers: int = 0
     wal_disk: int | None = None
+    given_away: int = 0
+    shares: tuple[tuple[str, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,6 +82,7 @@ from pgstead.operations.imports.run import Imported
 from pgstead.operations.rebuild import Rebuilt
 from pgstead.operations.results import Destroyed, SwitchedOver, Up
 from pgstead.operations.session import Session, open_session, running_session
+from pgstead.operations.shared_hosts import OtherStacks
 from pgstead.operations.sites import promote
 from pgstead.operations.sites.promote import Promoted
 from pgstead.operations.state import transfer
@@ -92,6 +93,7 @@ from pgstead.operations.undo.run import undo as undo_transaction
 from pgstead.operations.undo.search import Transaction, search
 from pgstead.operations.upgrades import checks as upgrade_checks
 from pgstead.operations.upgrades import fallback, major, packages
+from pgstead.operations.upgrades.hosts import patch_hosts
 from pgstead.operations.upgrades.major import Upgraded
 from pgstead.redaction import remember_urls
 
@@ -432,18 +434,31 @@ class Stack:
         host: str,
         *,
         reboot: bool = False,
+        with_stacks: Sequence[str | Path] = (),
+        ignore: Sequence[str] = (),
         wait_transactions: Duration | None = None,
         drain: Duration | None = None,
     ) -> tuple[str, ...]:
         """Take a host out of service; returns its machines. `reboot` also takes it back."""
         with client_limits(wait_transactions, drain):
-            done = maintenance.begin(self.file, host, reboot=reboot, accept=yes, say=say)
+            done = maintenance.begin(
+                self.file,
+                host,
+                reboot=reboot,
+                accept=yes,
+                say=say,
+                others=OtherStacks([*map(Path, with_stacks)], ignore),
+            )
         return accepted(done).machines
 
     @public
-    def end_maintenance(self, host: str) -> tuple[str, ...]:
+    def end_maintenance(
+        self, host: str, *, with_stacks: Sequence[str | Path] = ()
+    ) -> tuple[str, ...]:
         """Take a host back into service; returns its machines."""
-        return maintenance.end(self.file, host, say=say)
+        return maintenance.end(
+            self.file, host, say=say, others=OtherStacks([*map(Path, with_stacks)])
+        )
 
     @public
     def rebuild(self, member: str) -> Rebuilt:
@@ -727,11 +742,19 @@ class Stack:
 
     @public
     def upgrade_packages(
-        self, *, wait_transactions: Duration | None = None, drain: Duration | None = None
+        self,
+        *,
+        reboot: bool = False,
+        with_stacks: Sequence[str | Path] = (),
+        ignore: Sequence[str] = (),
+        wait_transactions: Duration | None = None,
+        drain: Duration | None = None,
     ) -> packages.Upgraded:
-        """Install newer minor versions, on one server at a time."""
+        """Install newer minor versions, on one server at a time; `reboot` patches whole hosts."""
+        run = patch_hosts if reboot else packages.upgrade_packages
+        others = OtherStacks([*map(Path, with_stacks)], ignore)
         with client_limits(wait_transactions, drain):
-            return accepted(packages.upgrade_packages(self.file, accept=yes, say=say))
+            return accepted(run(self.file, accept=yes, say=say, others=others))
 
     # Import
 

@@ -200,6 +200,22 @@ def as_called(*words: str | Path) -> str:
     return shlex.join([*program, *map(str, words)])
 
 
+With = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--with", metavar="FILE", help="Take along another stack on the same hosts; repeatable."
+    ),
+]
+Ignore = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--ignore",
+        metavar="STACK",
+        help="Go on although this other stack runs there; a reboot interrupts it. Repeatable.",
+    ),
+]
+
+
 def file_and_words(given: list[str] | None, expected: str) -> tuple[Path, list[str | None]]:
     """The stack file, and the other words by position: None where one was left out.
 

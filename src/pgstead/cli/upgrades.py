@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,9 +12,11 @@ import typer
 from pgstead.cli.arguments import (
     DEFAULT_FILE,
     Drain,
+    Ignore,
     Output,
     StackFile,
     WaitTransactions,
+    With,
     Yes,
 )
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
     from pgstead.engine.plan import Impact
     from pgstead.operations.upgrades.checks import Checked
     from pgstead.operations.upgrades.major import Upgraded
+    from pgstead.operations.upgrades.packages import Upgraded as UpgradedPackages
 
 UP_TO_DATE = (
     "PostgreSQL has the major version that the stack file asks for: raise `version` there for"
@@ -53,6 +57,12 @@ def upgrade(
         bool,
         typer.Option("--finish", help="Give up the rollback, and delete the old version's data."),
     ] = False,
+    reboot: Annotated[
+        bool,
+        typer.Option("--reboot", help="With --packages: patch and reboot each whole host in turn."),
+    ] = False,
+    files: With = None,
+    ignored: Ignore = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
@@ -64,14 +74,17 @@ def upgrade(
     seconds. If anything fails before the new version leads, pgstead rolls back to the old one.
 
     With `--packages`, installs newer packages of PostgreSQL, Patroni, etcd, HAProxy, PgBouncer and
-    pgBackRest: one server at a time, and only while all others are healthy.
+    pgBackRest: one server at a time, and only while all others are healthy. With `--reboot` too,
+    upgrades all packages of each host and reboots it; the leader's host comes last.
     """
     if packages + check + back + finish > 1:
         raise SpecError(
             "--packages, --check, --back and --finish exclude each other", hint="name one of them"
         )
+    if (reboot or files or ignored) and not packages:
+        raise SpecError("--reboot, --with and --ignore need --packages", hint="add --packages")
     if packages:
-        _upgrade_packages(file, yes=yes, form=form)
+        _upgrade_packages(file, files or (), ignored or (), reboot=reboot, yes=yes, form=form)
         return 0
     if back or finish:
         _roll_back_or_finish(file, back=back, yes=yes, form=form)
@@ -160,29 +173,49 @@ def _told(checked: Checked) -> Iterator[str]:
     yield from (f"  {one}" for one in checked.notes)
 
 
-def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
+def _upgrade_packages(
+    file: Path,
+    files: Sequence[Path],
+    ignored: Sequence[str],
+    *,
+    reboot: bool,
+    yes: bool,
+    form: Format,
+) -> None:
     from pgstead.cli.plan_view import show_impacts  # noqa: PLC0415 - start-up time
+    from pgstead.operations.shared_hosts import OtherStacks  # noqa: PLC0415
+    from pgstead.operations.upgrades.hosts import patch_hosts  # noqa: PLC0415
     from pgstead.operations.upgrades.packages import upgrade_packages  # noqa: PLC0415
 
     impacts: list[Impact] = []
+    others = OtherStacks(files, ignored)
 
     def accept(older: tuple[str, ...]) -> bool:
         for sentence in older:
             err().print(sentence)
+        if reboot:
+            return confirm("Patch and reboot these, one host at a time?", yes=yes)
         show_impacts(impacts, err())
         return confirm("Upgrade these, one server at a time?", yes=yes)
 
     with telling():
-        done = upgrade_packages(
-            file, accept=accept, say=say, tell=stopping, announce=impacts.extend
-        )
+        run = patch_hosts if reboot else partial(upgrade_packages, announce=impacts.extend)
+        done = run(file, accept=accept, say=say, tell=stopping, others=others)
     if form is Format.JSON:
         print_json(asdict(done) if done else {})
         return
+    _show_packages(done, reboot=reboot)
+
+
+def _show_packages(done: UpgradedPackages | None, *, reboot: bool) -> None:
     if done is None:
         out().print("Nothing was changed.")
         return
-    if done.machines:
+    if done.rebooted:
+        out().print(f"Patched and rebooted {', '.join(done.rebooted)} in {done.seconds:.0f} s.")
+    elif reboot:
+        out().print("No host has newer packages, and each was rebooted after its last ones.")
+    elif done.machines:
         out().print(f"Upgraded {', '.join(done.machines)} in {done.seconds:.0f} s.")
     elif not done.left:
         out().print("All servers run the newest available versions.")

@@ -154,7 +154,9 @@ def _blueprint(stack: Stack, context: Context, former: Mapping[str, Edition]) ->
         one.with_software(snapshot_alerts_software(stack, one.machine, context)) for one in built
     ]
     machines = [one.machine for one in built]
-    built = [one.with_software(on_call_software(stack, one, machines, context)) for one in built]
+    built = [
+        one.with_software(on_call_software(stack, one, machines, context, tunings)) for one in built
+    ]
     built = [
         one.with_software(reboot_software(stack.name, one.machine, machines, context))
         for one in built

@@ -39,6 +39,7 @@ from pgstead.modules.patroni_server import machine as patroni
 from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET
 from pgstead.modules.postgres_server import installation as standalone
 from pgstead.modules.postgres_server.variables import PostgresServer
+from pgstead.modules.tuning.servers import Tuned
 from pgstead.render import render
 from pgstead.spec import Stack
 from pgstead.spec.backup import limits_by_repository
@@ -54,7 +55,11 @@ _PASSFILE = f"{standalone.FOLDER}/on-call-pgpass"
 
 
 def on_call_software(
-    stack: Stack, built: Built, machines: Sequence[Machine], context: Context
+    stack: Stack,
+    built: Built,
+    machines: Sequence[Machine],
+    context: Context,
+    tunings: Sequence[Tuned] = (),
 ) -> Software:
     """No service reads any of it. A machine that pgstead cannot reach gets it only when created."""
     machine = built.machine
@@ -90,6 +95,10 @@ def on_call_software(
             if isinstance(one.membership, LoadBalancer) and one.membership.virtual_ip
         },
     )
+    told = {key: value for key, value in asdict(card).items() if "memory" not in key}
+    for tuned in tunings if context.facts.shares_host else ():
+        if memory := tuned.memory.get(machine.name):
+            told |= {"memory": memory, "is_memory_given": tuned.given_memory is not None}
     folder = f"{CARDS}/{stack.name}/{machine.name}"
     command = render(
         "pgstead.agent", "on_call/pgstead-host.sh.j2", folder=CARDS, program=PROGRAM_FILE
@@ -97,7 +106,7 @@ def on_call_software(
     never = _HAS_TIMELINE if own.kind == POSTGRES else WHOLE_ONLY
     files = (
         *secrets,
-        File(f"{folder}/{CARD_FILE}", json.dumps(asdict(card), indent=1) + "\n", mode=0o644),
+        File(f"{folder}/{CARD_FILE}", json.dumps(told, indent=1) + "\n", mode=0o644),
         *installed_program(
             context, f"{folder}/{PROGRAM_FILE}", "on_call/main.py", alone=True, never=never
         ),

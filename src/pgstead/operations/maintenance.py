@@ -5,12 +5,12 @@ The state notes which hosts are in maintenance, so that other commands leave the
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
-from itertools import chain
+from itertools import chain, starmap
 from pathlib import Path
 
 from pgstead.clients import pgbouncer
@@ -31,14 +31,21 @@ from pgstead.clusters.virtual_ip import address_of, holds
 from pgstead.computer import boot_id
 from pgstead.engine.compare import make_plan
 from pgstead.engine.resource import WHOLE_CLUSTER, Step, Steps
-from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError
+from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError, Unreachable
 from pgstead.membership import POOLER, LoadBalancer, PatroniMember
 from pgstead.operations.alerts import note_maintenance
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.power import started
-from pgstead.operations.session import Session, open_session
+from pgstead.operations.session import Session
+from pgstead.operations.shared_hosts import (
+    NO_OTHERS,
+    OtherStacks,
+    hosts_at,
+    open_sessions,
+    refuse_strangers,
+)
 from pgstead.parallel import together
 from pgstead.platforms.base import HasHosts
 from pgstead.waiting import wait
@@ -51,6 +58,8 @@ DRAIN_SECONDS = 30.0
 
 _SESSIONS = """SELECT count(*) FROM pg_stat_activity
 WHERE backend_type = 'client backend' AND usename <> ALL(%s)"""
+
+_EFFECT = "would go down with it"
 
 HINT = "see `pgstead status`; to accept an interruption, use `pgstead stop MACHINE`"
 
@@ -72,6 +81,20 @@ class Resting:
     server_sessions: int = 0
     drain_seconds: float = 0.0
     undrained: str = ""
+    stack: str = ""
+    others: tuple[Resting, ...] = ()
+    """Those of the other stacks that take part."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reboot:
+    """`work` gives the steps before it, for the host's address, once the machines have stopped.
+
+    Where others can lead, no member does whose address is among the `spared`.
+    """
+
+    work: Callable[[str], Steps] = lambda _address: iter(())
+    spared: tuple[str, ...] = ()
 
 
 def begin(
@@ -82,52 +105,149 @@ def begin(
     accept: Callable[[Resting], bool],
     say: Callable[[str], None],
     tell: Tell = nobody,
+    others: OtherStacks = NO_OTHERS,
 ) -> Resting | None:
     """Hand over a host's roles, drain it and stop its machines; None if the user declined.
 
     With `reboot`, also reboot it and take it back. Every step can be repeated. Raises `Refused` if
     the others cannot do without the host, and `NotReady` if they do not get healthy.
     """
-    with open_session(file, command="maintenance") as session, ExitStack() as draining:
-        platform, machines = _on(session, host)
-        if others := session.state.maintenance().keys() - {host}:
-            raise Refused(
-                f"host {min(others)} is in maintenance, so {host} has to stay",
-                hint=f"first take it back: `pgstead maintenance {file} {min(others)} --end`",
-            )
-        if reboot and platform.boot_of(host) == boot_id():
-            raise Refused(
-                f"pgstead runs on {host} itself, and would end with it",
-                hint=f"run `pgstead maintenance {file} {host}`, reboot, then run it with --end",
-            )
-        groups = session.groups_with_reach
-        _check(groups, machines)
-        planned = _planned(session, groups, host, machines)
+    with open_sessions(file, others, "maintenance") as sessions:
+        check(sessions, host, reboot=reboot)
+        refuse_strangers(sessions, others, [host], _EFFECT)
+        first, *more = (_planned(*each) for each in _sharing(sessions, host))
+        planned = replace(first, others=tuple(more))
         if not accept(planned):
             return None
-        steps = _stop(session, groups, planned, draining, say)
-        if reboot:
-            steps = chain(
-                steps,
-                _reboot(session, platform, host),
-                _take_back(session, platform, host, machines),
-            )
-        _run(session, host, steps, say=say, tell=tell, again="--reboot" if reboot else "")
+        again = f"pgstead maintenance {file} {host}{' --reboot' * reboot}{others.options}"
+        how = Reboot() if reboot else None
+        rest(sessions, host, how, others=others, say=say, tell=tell, again=again, planned=planned)
         return planned
 
 
+def check(sessions: Sequence[Session], host: str, *, reboot: bool = True) -> None:
+    """Raise `Refused` if one of these stacks cannot do without the first one's host."""
+    for session, name in _sharing(sessions, host):
+        try:
+            _check(session.groups_with_reach, _on(session, name)[1])
+        except Refused as error:
+            if session is sessions[0]:
+                raise
+            stack = session.stack.name
+            raise Refused(
+                f"{stack}: {error.message}",
+                hint=f"to accept an interruption of {stack}, use `--ignore {stack}` for `--with`",
+            ) from None
+    if reboot and _is_this_computer(_on(sessions[0], host)[0], host):
+        raise Refused(
+            f"pgstead runs on {host} itself, and would end with it",
+            hint=f"run `pgstead maintenance {sessions[0].file} {host}`, reboot, then run it with"
+            " --end",
+        )
+
+
+def rest(
+    sessions: Sequence[Session],
+    host: str,
+    reboot: Reboot | None,
+    *,
+    others: OtherStacks,
+    say: Callable[[str], None],
+    tell: Tell,
+    again: str,
+    planned: Resting | None = None,
+) -> None:
+    """The work of `begin`, for one stack after the other; `again` is the command that continues.
+
+    The first stack notes the reboot. It comes back last, so that a second run still finds that.
+    """
+    (first, _), *more = sharing = _sharing(sessions, host)
+    own, *theirs = (planned, *planned.others) if planned else starmap(_planned, sharing)
+    spared = reboot.spared if reboot else ()
+
+    def run(session: Session, name: str, steps: Steps) -> None:
+        said = (lambda title: say(f"{session.stack.name}: {title}")) if more else say
+        what = f"{name} --reboot" if reboot else name
+        _run(session, name, steps, say=said, tell=tell, again=again, what=what)
+
+    def rebooting(reboot: Reboot) -> Steps:
+        yield from reboot.work(_address(first, host))
+        refuse_strangers(sessions, others, [host], _EFFECT)  # one may have started meanwhile
+        yield from _reboot(first, _on(first, host)[0], host)
+
+    with ExitStack() as draining:
+        for (session, name), plan in zip(more, theirs, strict=True):
+            run(
+                session,
+                name,
+                _stop(session, session.groups_with_reach, plan, draining, say, spared=spared),
+            )
+        steps = _stop(first, first.groups_with_reach, own, draining, say, spared=spared)
+        if not reboot:
+            run(first, host, steps)
+        elif not more:
+            run(first, host, chain(steps, rebooting(reboot), _take_back(first, host)))
+        else:
+            run(first, host, chain(steps, rebooting(reboot)))
+            for session, name in reversed(sharing):
+                run(session, name, _take_back(session, name))
+
+
 def end(
-    file: Path, host: str, *, say: Callable[[str], None], tell: Tell = nobody
+    file: Path,
+    host: str,
+    *,
+    say: Callable[[str], None],
+    tell: Tell = nobody,
+    others: OtherStacks = NO_OTHERS,
 ) -> tuple[str, ...]:
     """Wait until a host answers, repair its software, and start its machines; gives their names.
 
     Raises `NotReady` if it does not answer, or its machines do not get healthy.
     """
-    with open_session(file, command="maintenance") as session:
-        platform, machines = _on(session, host)
-        steps = _take_back(session, platform, host, machines)
-        _run(session, host, steps, say=say, tell=tell, again="--end")
-        return machines
+    again = f"pgstead maintenance {file} {host} --end{others.options}"
+    with open_sessions(file, others, "maintenance") as sessions:
+        for session, name in _sharing(sessions, host, is_ending=True):
+            steps = _take_back(session, name)
+            _run(session, name, steps, say=say, tell=tell, again=again, what=f"{name} --end")
+        return _on(sessions[0], host)[1]
+
+
+def leaders_on(session: Session, address: str) -> tuple[str, ...]:
+    """Its machines at that address whose Patroni leads."""
+    here = tuple(machine.name for machine in session.machines if machine.address == address)
+    return _leading(session.groups_with_reach, here)
+
+
+def _is_this_computer(platform: HasHosts, host: str) -> bool:
+    with suppress(Unreachable):  # it may be rebooting already
+        return platform.boot_of(host) == boot_id()
+    return False
+
+
+def _address(session: Session, host: str) -> str:
+    return next((address for address, name in hosts_at(session).items() if name == host), "")
+
+
+def _sharing(
+    sessions: Sequence[Session], host: str, *, is_ending: bool = False
+) -> list[tuple[Session, str]]:
+    """The stacks on the first one's host, each with its own name for that.
+
+    Raises `Refused` if one has another host in maintenance.
+    """
+    _on(sessions[0], host)
+    address = _address(sessions[0], host) if sessions[1:] else ""
+    names = ((session, hosts_at(session).get(address)) for session in sessions[1:])
+    found = [(sessions[0], host), *((session, name) for session, name in names if name)]
+    for session, name in () if is_ending else found:
+        if resting := session.state.maintenance().keys() - {name}:
+            ending = f"pgstead maintenance {session.file} {min(resting)} --end"
+            raise Refused(
+                f"host {min(resting)} is in maintenance, so {name} has to stay",
+                hint=f"first take it back: `{ending}`",
+            )
+    return found
 
 
 def _on(session: Session, host: str) -> tuple[HasHosts, tuple[str, ...]]:
@@ -154,8 +274,8 @@ def _run(
     say: Callable[[str], None],
     tell: Tell,
     again: str,
+    what: str,
 ) -> None:
-    words = f"pgstead maintenance {session.file} {host} {again}".strip()
     run_steps(
         session,
         "maintenance",
@@ -163,9 +283,9 @@ def _run(
         steps,
         say=say,
         message=f"interrupted: some machines on {host} may be running, others not",
-        hint=f"run `{words}` again to continue",
+        hint=f"run `{again}` again to continue",
         tell=tell,
-        what=f"{host} {again}".strip(),
+        what=what,
         holds=_on(session, host)[1],
     )
 
@@ -206,7 +326,8 @@ def _check(groups: Groups, machines: tuple[str, ...]) -> None:
 # -- what its clients will notice
 
 
-def _planned(session: Session, groups: Groups, host: str, machines: tuple[str, ...]) -> Resting:
+def _planned(session: Session, host: str) -> Resting:
+    groups, machines = session.groups_with_reach, _on(session, host)[1]
     holders = (one for one in map(session.machine, machines) if holds(session.platform, one))
     leads, balancer = _leading(groups, machines), _balancer(session, machines)
     seconds = client_waits().drain
@@ -222,6 +343,7 @@ def _planned(session: Session, groups: Groups, host: str, machines: tuple[str, .
         ),
         drain_seconds=DRAIN_SECONDS if seconds is None else seconds,
         undrained=balancer.obstacle() if balancer else "",
+        stack=session.stack.name,
     )
 
 
@@ -279,6 +401,8 @@ def _stop(
     planned: Resting,
     draining: ExitStack,
     say: Callable[[str], None],
+    *,
+    spared: Collection[str] = (),
 ) -> Steps:
     """The leader changes first, while the host's pooler can still be reached and paused.
 
@@ -296,7 +420,8 @@ def _stop(
     share, before = planned.drain_seconds / (len(planned.leads) + 1), seconds_waited()
     draining.enter_context(waiting_for_clients(drain=share))
     for scope, member in members:
-        yield from patroni_steps.make_rest(scope, member.name)
+        preferred = (other.name for other in scope.members.values() if other.address not in spared)
+        yield from patroni_steps.make_rest(scope, member.name, frozenset(preferred))
     left = max(planned.drain_seconds - (seconds_waited() - before), 0.0)
     draining.enter_context(waiting_for_clients(drain=left))
     yield Step(f"drain {host}", partial(_drain, balancer, members, draining))
@@ -382,8 +507,9 @@ def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:
     yield Step(f"wait for {what}", booted, is_long=True)
 
 
-def _take_back(session: Session, platform: HasHosts, host: str, machines: tuple[str, ...]) -> Steps:
+def _take_back(session: Session, host: str) -> Steps:
     """From the first start on, other commands may repair what does not start."""
+    platform, machines = _on(session, host)
     what = f"{host} to answer"
     yield Step(f"wait for {what}", partial(_wait_answers, platform, host, what))
     if balancer := _balancer(session, machines):

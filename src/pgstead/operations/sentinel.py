@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from pgstead.agent.daemon.keys import HOLD_KEY
 from pgstead.agent.hosts.disks import quoted
 from pgstead.computer import require_linux
+from pgstead.deadline import Question
 from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.lock import holder_of, is_free, lock
 from pgstead.engine.state.store import State
@@ -18,13 +21,15 @@ from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import DRILL, Session
 from pgstead.operations.status.sentinel_events import log_file
-from pgstead.platforms.base import Platform, Power, ReportsPower, SwitchesHosts
+from pgstead.platforms.base import Platform, Power, ReportsPower, SharesHosts, SwitchesHosts
 from pgstead.render import render
 from pgstead.sentinel import service
 from pgstead.sentinel.events import Log
 from pgstead.sentinel.lock import FileHold
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import pause
+
+_OTHER_STACKS_SECONDS = 30.0
 
 HOST_SECONDS = 6.0
 """How long a look waits for a host's power: a second more than `platform.power.state` has."""
@@ -76,7 +81,7 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
             FileHold(session.holds.sentinel_lock),
             _holds_cluster(session, found[0].scope),
         )
-        platform = ReconnectingPlatform(session.new_platform)
+        platform = ReconnectingPlatform(session.new_platform, _sees_hosts(session))
         patience = {"power_seconds": HOST_SECONDS} if _sees_hosts(session) else {}
         watch(found[0], platform, hold, Log(log_file(session)), me, **patience)
 
@@ -94,6 +99,10 @@ def _holds_cluster(session: Session, name: str) -> Callable[[], bool]:
     return lambda: read_keys(client, scope, HOLD_KEY) != {}
 
 
+def _would_stop(stacks: Collection[str]) -> str:
+    return f"that would stop the stack {', '.join(stacks)} too"
+
+
 def _sees_hosts(session: Session) -> bool:
     settings = session.stack.platform
     return isinstance(settings, HostsPlatform) and settings.power is not None
@@ -107,17 +116,36 @@ class ReconnectingPlatform:
     """
 
     make: Callable[[], Platform]
+    switches_hosts: bool = False
     _made: Platform | None = field(default=None, init=False)
+    _beside: dict[str, tuple[str, ...]] = field(default_factory=dict, init=False)
+    """The other stacks on each machine's host, as it told them last: a silent one cannot."""
+    _asked_at: dict[str, float] = field(default_factory=dict, init=False)
 
     def power(self, machine: str) -> Power:
         """Whether the machine is on, and the id of its boot."""
-        return self._ask(
+        found = self._ask(
             lambda platform: (
                 platform.power_from_outside(machine)
                 if isinstance(platform, SwitchesHosts)
                 else platform.power(machine)
             )
         )
+        if found.host is None:
+            self._ask_for_other_stacks(machine)
+        elif others := self._beside.get(machine):
+            return replace(found, host=replace(found.host, spared=_would_stop(others)))
+        return found
+
+    def _ask_for_other_stacks(self, machine: str) -> None:
+        """Nothing waits for the answer."""
+        platform, now = self._made, time.monotonic()
+        is_due = now >= self._asked_at.get(machine, -math.inf) + _OTHER_STACKS_SECONDS
+        if self.switches_hosts and is_due and isinstance(platform, SharesHosts):
+            self._asked_at[machine] = now
+            Question(
+                lambda: self._beside.update({machine: platform.stacks_beside_machine(machine)})
+            )
 
     def power_off(self, machine: str, boot: str) -> None:
         """Power that boot off and verify it."""

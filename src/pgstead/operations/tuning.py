@@ -7,15 +7,16 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import partial
 
+from pgstead.agent.common.units import format_size
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import Capacity, Machine
 from pgstead.modules.connections.budget import DEFAULT_RESERVE, SUPERUSERS, own_sessions
 from pgstead.modules.tuning.servers import Tuned, keep_shares, kept_shares
-from pgstead.modules.tuning.sizing import Share, remeasured, share_of
+from pgstead.modules.tuning.sizing import SYSTEM, Share, remeasured, share_of
 from pgstead.operations.session import Session
 from pgstead.parallel import together
-from pgstead.platforms.base import Measures
+from pgstead.platforms.base import Measures, SharesAddresses
 from pgstead.platforms.guests import roles
 from pgstead.spec.source import dotted
 from pgstead.spec.tuning import Allowance, megabytes
@@ -64,6 +65,7 @@ def _changed_shares(session: Session) -> dict[str, dict[str, Share]]:
         _check_allowance(session, one, found)
         before = kept_shares(session.materials, one.owner)
         now = remeasured(before, {name: shares.get(name) for name in one.machines}) or before
+        _warn_of_shares(session, one, now, found)
         if now != before:
             changed[one.owner] = now
         for name in one.machines:
@@ -104,6 +106,30 @@ def _check_allowance(session: Session, tuned: Tuned, found: Mapping[str, Capacit
                 " allow less, or let the machine grow first"
             )
             raise session.stack.source.error((*tuned.key, "memory"), words)
+
+
+def _warn_of_shares(
+    session: Session, tuned: Tuned, shares: Mapping[str, Share], found: Mapping[str, Capacity]
+) -> None:
+    """Of hosts whose stacks are sized to more memory than there is."""
+    platform, given = session.platform, tuned.given_memory
+    if not isinstance(platform, SharesAddresses):
+        return
+    hosts: dict[str, list[str]] = {}
+    for name in tuned.machines:
+        if name in shares and (capacity := found.get(name)) and capacity.shares:
+            own = megabytes(given) if given else shares[name].memory
+            every = ((session.stack.name, own), *capacity.shares)
+            if sum(size for _, size in every) > capacity.memory - SYSTEM:
+                listed = ", ".join(f"{stack} {format_size(size << 20)}" for stack, size in every)
+                words = f"{listed}, of {format_size(capacity.memory << 20)}"
+                hosts.setdefault(words, []).append(platform.host_at(session.machine(name).address))
+    for words, names in hosts.items():
+        session.warn(
+            f"the stacks' shares of the memory exceed {', '.join(names)}: {words}, of which the"
+            f" system needs {SYSTEM} MB. Set `{dotted((*tuned.key, 'memory'))}` in each stack's"
+            " file, and run `pgstead up` for each."
+        )
 
 
 def explained(session: Session, plan: Plan) -> Plan:

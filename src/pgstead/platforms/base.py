@@ -200,6 +200,14 @@ class HasHosts(Protocol):
 
 
 @runtime_checkable
+class SharesHosts(Protocol):
+    """A platform on whose hosts other stacks may run."""
+
+    def stacks_beside_machine(self, machine: str) -> tuple[str, ...]:
+        """Those that run on its host now, by name. Raises `PlatformError`."""
+
+
+@runtime_checkable
 class SharesAddresses(Protocol):
     """A platform whose machines have the IP addresses of their hosts."""
 

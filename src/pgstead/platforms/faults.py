@@ -37,7 +37,7 @@ class Cut:
     `sent`: those that the machine sends to them; `received`: those that they send to it. It
     does not matter who opened the connection. The other fields narrow that down, unless they are
     0: to one TCP `port`, to packets `larger_than` so many bytes, and to those that come
-    `beyond_rate` bytes per second.
+    `beyond_rate` bytes per second. Without a `port`, `among` may name all ports that count.
     """
 
     machine: str
@@ -48,10 +48,12 @@ class Cut:
     port: int = 0
     larger_than: int = 0
     beyond_rate: int = 0
+    among: tuple[int, ...] = ()
 
     def conditions(self) -> list[str]:
         """For nftables: a packet is lost if it meets one. Each is empty, or ends with a space."""
-        ports = [f"tcp {end} {self.port} " for end in ("sport", "dport")] if self.port else [""]
+        chosen = self.port or (self.among and f"{{ {', '.join(map(str, self.among))} }}")
+        ports = [f"tcp {end} {chosen} " for end in ("sport", "dport")] if chosen else [""]
         size = f"meta length > {self.larger_than} " if self.larger_than else ""
         rate = f"limit rate over {self.beyond_rate} bytes/second " if self.beyond_rate else ""
         return [port + size + rate for port in ports]

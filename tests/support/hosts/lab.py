@@ -159,6 +159,7 @@ if [ -e "$folder/own.tar" ]; then
     touch -r "$root/usr" "$root/etc/.updated" "$root/var/.updated"
 fi
 cd "$root"
+[ ! -d "$folder/../shared" ] || { mkdir -p mnt/backups && mount --bind "$folder/../shared" mnt/backups; }
 mount -t proc -o nosuid,nodev,noexec proc proc
 mount --bind proc/sys proc/sys
 mount --bind proc/sys/net proc/sys/net
@@ -447,6 +448,8 @@ def running(
         with proxy(GATEWAY, packages.places(), network) as leading_out:
             lab = Lab(folder, first, images, options, leading_out, join)
             _settle(lab)
+            if options.shared_directory:
+                (folder / "shared").mkdir()
             if options.more_networks:
                 own = f"{NETWORK_6[1]}/{NETWORK_6.prefixlen}"
                 words = ["ip", "address", "add", own, "dev", "bridge", "nodad"]

@@ -52,13 +52,14 @@ class Options:
 
     `proxy` is the URL that their own settings of apt and pip name. Without one, whoever installs
     packages there has to name it. With `more_networks` they also have IPv6, and a second interface
-    in a network that only they reach.
+    in a network that only they reach. With a `shared_directory`, /mnt/backups is the same on all.
     """
 
     sudo_password: bool = False
     root_login: bool = False
     proxy: str | None = None
     more_networks: bool = False
+    shared_directory: bool = False
 
 
 def fresh_system(suite: str) -> Path:

@@ -1,4 +1,4 @@
-"""neighbours UNITS CARDS: print the stacks that have machines on this host, with their cards.
+"""neighbours UNITS CARDS: print each stack on this host: its cards, and whether it runs.
 
 Each release names its units after the stack. The cards of `pgstead-host` came later.
 """
@@ -11,14 +11,21 @@ import os
 import sys
 
 from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import output_or_exit
 
 
 def main(units: str, cards: str) -> None:
     names = {
         os.path.basename(unit).split("_")[1] for unit in glob.glob(f"{units}/pgstead_*_*.service")
     }
+    listing = ("list-units", "--plain", "--no-legend", "--state=active,activating,reloading")
+    active = output_or_exit("systemctl", *listing, "pgstead_*.service").splitlines()
+    running = {line.split("_")[1] for line in active}
     found = {
-        name: [read_text(file) or "" for file in sorted(glob.glob(f"{cards}/{name}/*/card.json"))]
+        name: {
+            "runs": name in running,
+            "cards": [read_text(file) or "" for file in glob.glob(f"{cards}/{name}/*/card.json")],
+        }
         for name in sorted(names)
     }
     print(json.dumps(found))

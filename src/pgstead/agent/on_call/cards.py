@@ -51,6 +51,7 @@ class Card:
     the paths of its own settings, sockets and certificates. With `strict`, commits wait for a
     standby. `hosts` and `virtual_ips` are by the name of a peer, for those that have one.
     `target` is the name under which its backups are taken, and `backup_limits` are by repository.
+    `memory` is PostgreSQL's share of a shared host in MB, for the plans of other stacks there.
     """
 
     stack: str
@@ -66,6 +67,8 @@ class Card:
     synchronous: bool = False
     target: str = ""
     backup_limits: dict[str, dict[str, Any]] = field(default_factory=dict)
+    memory: int = 0
+    is_memory_given: bool = False
 
     @property
     def members(self) -> list[Peer]:

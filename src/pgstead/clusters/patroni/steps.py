@@ -381,11 +381,14 @@ def make_way(
     yield from _until_go(scope, f"stopping {name}", decide)
 
 
-def make_rest(scope: PatroniScope, name: str) -> Steps:
+def make_rest(scope: PatroniScope, name: str, preferred: frozenset[str] = frozenset()) -> Steps:
     """Steps until that member may be stopped for any length of time; see `rolling_restart.rest`."""
-    yield from _until_go(
-        scope, f"stopping {name}", lambda: rolling_restart.rest(patroni_view.look(scope), name)
-    )
+
+    def decide() -> Next:
+        view = patroni_view.look(scope)
+        return rolling_restart.rest(view and replace(view, preferred=preferred), name)
+
+    yield from _until_go(scope, f"stopping {name}", decide)
 
 
 def make_gone(

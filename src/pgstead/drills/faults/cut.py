@@ -40,13 +40,14 @@ def _cut_off(
 
 
 def between(cluster: DrilledCluster, machine: str, others: Sequence[str]) -> Cut:
-    """All packets between a machine and others."""
+    """All packets between a machine and others; beside another stack, only those of this one."""
     machines = cluster.machines
     # A load balancer has no private address of its own, but sends from that of its host.
     private = {one.address: one.private_address for one in machines.values() if one.private_address}
     addresses = {name: machines[name].address for name in others}
     peers = {name: private.get(address, address) for name, address in addresses.items()}
-    return Cut(machine, machines[machine].peer_address, peers)
+    among = selection.own_ports(cluster) if selection.stacks_beside(cluster, machine) else ()
+    return Cut(machine, machines[machine].peer_address, peers, among=among)
 
 
 def direction(cut: Cut) -> str:

@@ -48,6 +48,8 @@ def _own_file_system(cluster: DrilledCluster) -> str:
     (size, place), (_, everything) = (line.split(None, 1) for line in done.stdout.splitlines()[1:])
     if place == everything:
         raise Refused(f"the data of {machine.name} has no file system of its own: it is on {place}")
+    if others := selection.stacks_beside(cluster, machine.name):
+        raise Refused(f"{', '.join(others)} on the same host may use {place} too")
     if int(size) > SMALL:
         raise Refused(f"{place} on {machine.name} is larger than {SMALL // 2**30} GiB")
     return place

@@ -10,9 +10,7 @@ from pgstead.drills.faults.damage import SingleFault, Struck, strike
 from pgstead.drills.faults.repair import RestoreHost
 from pgstead.drills.host import LeaderHost
 from pgstead.errors import Refused
-from pgstead.membership import ETCD_PORT, EtcdMember
 from pgstead.platforms.faults import BreaksHosts, HostFault
-from pgstead.platforms.guests.roles import served
 
 _DID = {
     HostFault.DEAD: "killed and silenced the host of {all}",
@@ -24,9 +22,7 @@ _DID = {
 
 def strike_host(cluster: DrilledCluster, host: LeaderHost, how: HostFault) -> Struck:
     breaking = cast("BreaksHosts", cluster.platform.breaking())
-    ports = {port for one in cluster.machines.values() for port, _, _ in served(one)}
-    if not any(isinstance(one.membership, EtcdMember) for one in cluster.machines.values()):
-        ports.add(ETCD_PORT)  # of an etcd outside the stack
+    ports = selection.own_ports(cluster)
 
     def act() -> float:
         return breaking.break_host(how, host.machines, ports, host.virtual_ip) - host.ahead

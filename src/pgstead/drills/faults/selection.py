@@ -6,7 +6,10 @@ from collections.abc import Callable
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.errors import PgsteadError
+from pgstead.membership import ETCD_PORT, EtcdMember
+from pgstead.platforms.base import SharesHosts
 from pgstead.platforms.faults import Breakage
+from pgstead.platforms.guests.roles import served
 
 Check = Callable[[DrilledCluster], str | None]
 """Says why a fault is not possible; None if it is."""
@@ -30,6 +33,20 @@ def error_of(attempt: Callable[[], object]) -> str | None:
     except PgsteadError as error:
         return error.message
     return None
+
+
+def stacks_beside(cluster: DrilledCluster, machine: str) -> tuple[str, ...]:
+    """The other stacks on its host, which no fault may touch."""
+    platform = cluster.platform
+    return platform.stacks_beside_machine(machine) if isinstance(platform, SharesHosts) else ()
+
+
+def own_ports(cluster: DrilledCluster) -> tuple[int, ...]:
+    """Those that the stack's packets go to or come from."""
+    machines = cluster.machines.values()
+    ports = {port for machine in machines for port, _, _ in served(machine)}
+    has_etcd = any(isinstance(machine.membership, EtcdMember) for machine in machines)
+    return tuple(sorted(ports if has_etcd else {*ports, ETCD_PORT}))
 
 
 def no_host(cluster: DrilledCluster) -> str | None:

@@ -49,6 +49,12 @@ class Tuned:
     settings: tuple[Sized, ...] = ()
     own: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     """The other values of members that have more memory, by machine."""
+    memory: Mapping[str, int] = field(default_factory=dict)
+    """The MB that each machine's settings are sized to."""
+
+    @property
+    def given_memory(self) -> str | None:
+        return self.wanted.memory if isinstance(self.wanted, Allowance) else None
 
     @property
     def is_open(self) -> bool:
@@ -159,7 +165,8 @@ def _sized(tuned: Tuned, server: Server, context: Context) -> Tuned:
         for machine, one in shares.items()
         if not context.unreachable and (values := memory_of_its_own(share, one.memory, given))
     }
-    return replace(tuned, share=share, settings=settings, own=own)
+    memory = {machine: shares.get(machine, share).memory for machine in tuned.machines}
+    return replace(tuned, share=share, settings=settings, own=own, memory=memory)
 
 
 def _allows_for_timescale(tuned: Tuned, server: Server, materials: Materials) -> bool:

@@ -81,7 +81,8 @@ def share_of(machine: Capacity, *, servers: int = 1, etcd: int = 0, balancers: i
     """What is left for each of the stack's PostgreSQL `servers` there, beside its other servers."""
     servers += machine.other_servers
     others = SYSTEM + etcd * ETCD + balancers * BALANCER
-    memory = max(machine.memory - others, machine.memory // 2)
+    left = max(machine.memory - machine.given_away, machine.memory // 4)
+    memory = max(left - others, left // 2)
     disk = machine.disk and machine.disk // servers
     wal_disk = machine.wal_disk and machine.wal_disk // servers
     cores = max(1, machine.cores // servers)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
+from itertools import chain
 from pathlib import Path
 
 from pgstead.clusters import balancer, condition
@@ -28,7 +29,8 @@ from pgstead.modules.patroni_server.release import TESTED
 from pgstead.operations import client_impact
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
-from pgstead.operations.session import UPGRADE, Session, open_session
+from pgstead.operations.session import UPGRADE, Session
+from pgstead.operations.shared_hosts import NO_OTHERS, OtherStacks, open_sessions, refuse_strangers
 from pgstead.operations.status import look
 from pgstead.parallel import for_each
 from pgstead.platforms.base import SharesAddresses
@@ -40,6 +42,8 @@ SECONDS = 60.0
 """For machines to tell the versions of their packages."""
 
 RELOAD_SECONDS = 60.0
+
+COMMAND = f"{UPGRADE} --packages"
 
 KINDS = {
     LoadBalancer: (Kind.LOAD_BALANCER, "haproxy"),
@@ -57,6 +61,7 @@ class Upgraded:
     machines: tuple[str, ...]
     seconds: float
     left: tuple[str, ...]
+    rebooted: tuple[str, ...] = ()
 
 
 def upgrade_packages(
@@ -66,6 +71,7 @@ def upgrade_packages(
     say: Callable[[str], None],
     tell: Tell = nobody,
     announce: Callable[[tuple[Impact, ...]], None] = lambda _: None,
+    others: OtherStacks = NO_OTHERS,
 ) -> Upgraded | None:
     """Install what is newer and restart what runs an older version; None if the user declined.
 
@@ -74,30 +80,52 @@ def upgrade_packages(
     Nothing is changed if a source of packages does not answer (`PlatformError`). If a server does
     not come back, `NotReady` says what to do, and no other one is touched.
     """
-    with open_session(file, command=f"{UPGRADE} --packages") as session:
-        session.must_exist()
-        work = _Upgrade(session)
+    with open_sessions(file, others, COMMAND) as sessions:
+        works = [PackageUpgrade(session) for session in sessions]
         stopping = {
             "message": "interrupted: some servers may run newer versions than others",
-            "hint": f"run `pgstead upgrade --packages {file}` again to continue",
+            "hint": f"run `pgstead {COMMAND} {file}{others.options}` again to continue",
         }
-        stoppable(lambda: work.ask_sources(say), **stopping, tell=tell)
-        seen = work.programs()
-        behind = {name: [p for p in found if p.is_behind] for name, found in seen.items()}
-        if not any(behind.values()):
-            return Upgraded((), 0.0, versions.sentences(seen))
-        announce(client_impact.of_upgrade(session, work.stops(behind)))
-        if not accept(versions.sentences(behind)):
+        older: list[str] = []
+        for work in works:
+            stoppable(partial(work.ask_sources, say), **stopping, tell=tell)
+            seen = work.programs()
+            behind = {name: [p for p in found if p.is_behind] for name, found in seen.items()}
+            if any(behind.values()):
+                ordered = sorted(sessions, key=lambda session: session is not work.session)
+                effect = "would run older programs than those installed"
+                refuse_strangers(ordered, others, work.hosts_to_install(behind), effect)
+                announce(client_impact.of_upgrade(work.session, work.stops(behind)))
+                older += _of_stack(works, work, versions.sentences(behind))
+        if older and not accept(tuple(older)):
             return None
         began = time.monotonic()
-        with closing(work.steps()) as steps:  # see `MachineProvider.disturbed`
-            run_steps(session, UPGRADE, "packages", steps, say=say, **stopping, tell=tell, holds=())
-        left = versions.sentences(work.programs())
-        return Upgraded(tuple(work.done), time.monotonic() - began, left)
+        for work in works if older else ():
+            with closing(work.steps()) as steps:  # see `MachineProvider.disturbed`
+                run_steps(
+                    work.session,
+                    UPGRADE,
+                    "packages",
+                    steps,
+                    say=say,
+                    **stopping,
+                    tell=tell,
+                    holds=(),
+                )
+        left = (_of_stack(works, work, versions.sentences(work.programs())) for work in works)
+        done = tuple(name for work in works for name in _of_stack(works, work, work.done))
+        return Upgraded(done, time.monotonic() - began if older else 0.0, tuple(chain(*left)))
+
+
+def _of_stack(
+    works: Sequence[PackageUpgrade], work: PackageUpgrade, texts: Sequence[str]
+) -> list[str]:
+    """Those of other stacks than the first begin with the stack's name."""
+    return [text if work is works[0] else f"{work.session.stack.name}: {text}" for text in texts]
 
 
 @dataclass
-class _Upgrade:
+class PackageUpgrade:
     """One run; `done` are the upgraded machines."""
 
     session: Session
@@ -182,6 +210,14 @@ class _Upgrade:
             )
         return seen
 
+    def hosts_to_install(self, behind: dict[str, list[Program]]) -> set[str]:
+        """Where packages would change, which all stacks there share."""
+        return {
+            self._system(name)
+            for name, programs in behind.items()
+            if any(program.can_be_had and not program.venv for program in programs)
+        }
+
     def stops(self, behind: dict[str, list[Program]]) -> dict[str, frozenset[str]]:
         """The services that get a new process, by machine; HAProxy is only reloaded."""
         return {
@@ -241,7 +277,7 @@ class _Upgrade:
         new = [one for one in behind if one.can_be_had]
         if new:
             what = ", ".join(f"{one.name} {one.available}" for one in new)
-            yield Step(f"install {what} on {name}", partial(self._install, name, new))
+            yield Step(f"install {what} on {name}", partial(self.install, name, new))
         if others := [one for one in behind if one.name not in (PGBOUNCER, PGBACKREST)]:
             yield from self._restart(machine, others)
         if pooler := [one for one in behind if one.name == PGBOUNCER]:
@@ -280,7 +316,7 @@ class _Upgrade:
             run = self._explained(machine, behind, step.run) if begun else step.run
             yield replace(step, run=run)
 
-    def _install(self, name: str, new: list[Program]) -> None:
+    def install(self, name: str, new: list[Program]) -> None:
         reach = self.session.platform.reach(name)
         for one in new:
             if one.venv and one.available:

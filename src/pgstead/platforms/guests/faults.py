@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, ip_address
 
 from pgstead import agent
@@ -21,8 +21,6 @@ SECONDS = 30.0
 TABLE = "pgstead_drill"
 """The table of nftables for lost packets; nothing else is in it."""
 
-NO_RULES = f"add table inet {TABLE}; delete table inet {TABLE}"  # no error without one
-
 _SET_CLOCK = "import sys, time; time.clock_settime(time.CLOCK_REALTIME, float(sys.argv[1]))"
 _STEP_CLOCK = (
     "import sys, time; time.clock_settime(time.CLOCK_REALTIME, time.time() + float(sys.argv[1]))"
@@ -34,6 +32,7 @@ class GuestBreaking:
     """`platforms.faults.Breaking` but for `freeze` and `thaw`; `reach` leads into a machine."""
 
     reach: Callable[[str], Reach]
+    table: str = field(default=TABLE, kw_only=True)
 
     def own_clock(self, machine: str) -> bool:
         """Whether it has a clock of its own."""
@@ -65,11 +64,11 @@ class GuestBreaking:
 
     def cut(self, cut: Cut) -> None:
         """Lose packets inside the machine, so that its peers need no change."""
-        self._done(cut.machine, ["nft", rules(cut)])
+        self._done(cut.machine, ["nft", rules(cut, self.table)])
 
     def mend(self, machine: str) -> None:
         """Stop losing the machine's packets."""
-        self._done(machine, ["nft", NO_RULES])
+        self._done(machine, ["nft", no_rules(self.table)])
 
     def step_clock(self, machine: str, seconds: float) -> None:
         if reason := self.cannot(Breakage.CLOCK, machine):
@@ -84,16 +83,20 @@ class GuestBreaking:
         return self.reach(machine).run(argv, timeout=SECONDS).check(f"{machine}: {argv[0]} failed")
 
 
-def rules(cut: Cut) -> str:
+def no_rules(table: str) -> str:
+    return f"add table inet {table}; delete table inet {table}"  # no error without one
+
+
+def rules(cut: Cut, table: str = TABLE) -> str:
     """The rules that lose the packets, as one command of nft; they replace earlier ones."""
-    lines = [NO_RULES, f"add table inet {TABLE}"]
-    lines += _chain("output", "daddr", cut) if cut.sent else ()
-    lines += _chain("input", "saddr", cut) if cut.received else ()
+    lines = [no_rules(table), f"add table inet {table}"]
+    lines += _chain(table, "output", "daddr", cut) if cut.sent else ()
+    lines += _chain(table, "input", "saddr", cut) if cut.received else ()
     return "; ".join(lines)
 
 
-def _chain(hook: str, end: str, cut: Cut) -> list[str]:
-    chain = f"inet {TABLE} {hook}"
+def _chain(table: str, hook: str, end: str, cut: Cut) -> list[str]:
+    chain = f"inet {table} {hook}"
     made = f"add chain {chain} {{ type filter hook {hook} priority -10; }}"
     lost = (
         f"add rule {chain} {_family(peer)} {end} {peer} {condition}drop"

@@ -14,6 +14,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import path
 from pgstead.modules.patroni_server.release import installation, requirement
 from pgstead.reach.base import Reach
+from pgstead.reach.guest import GuestReach
 from pgstead.run import tail
 from pgstead.waiting import wait
 
@@ -54,6 +55,14 @@ class Outcome:
     failure: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class SystemPatches:
+    """`packages` have the installed version, which is empty for a new one, and the newer one."""
+
+    packages: Mapping[str, Sequence[str]]
+    needs_reboot: bool
+
+
 def parse(lines: Sequence[str]) -> dict[str, PackageVersions]:
     """The packages that `agent/packages/show.sh` printed."""
     found = {}
@@ -66,7 +75,7 @@ def parse(lines: Sequence[str]) -> dict[str, PackageVersions]:
     return found
 
 
-def await_apt(reach: Reach, machine: str) -> None:
+def await_apt(reach: Reach | GuestReach, machine: str) -> None:
     """Wait until no other program uses apt, and show which one does. Raises `NotReady`.
 
     Whoever takes a lock after this is waited for on the machine (`patiently.sh`).
@@ -125,6 +134,27 @@ def upgrade(reach: Reach, machine: str, names: Sequence[str], proxy: str | None)
     done = reach.run([*through(proxy), *words], timeout=INSTALL_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: {errors_of(done.stderr)}")
+
+
+def system_patches(way: GuestReach, host: str) -> SystemPatches:
+    """What a whole host is waiting for, by its present lists of packages."""
+    done = way.run(agent.command("packages/system_patches.py"), timeout=LIST_SECONDS)
+    if done.code != 0:
+        raise PlatformError(f"{host}: {errors_of(done.stderr)}")
+    told = json.loads(done.stdout)
+    return SystemPatches(told["packages"], told["reboot"])
+
+
+def upgrade_system(way: GuestReach, host: str, proxy: str | None, *options: str) -> None:
+    """Upgrade all packages that are not held; no service is restarted. `options` are apt's."""
+    await_apt(way, host)
+    words = agent.command("packages/upgrade-system.sh", *options)
+    done = way.run([*through(proxy), *words], timeout=INSTALL_SECONDS)
+    if done.code != 0:
+        raise PlatformError(
+            f"{host}: {errors_of(done.stderr)}",
+            hint=f"repair apt on {host}, and run the same command again",
+        )
 
 
 def through(proxy: str | None) -> list[str]:

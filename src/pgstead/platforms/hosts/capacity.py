@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from pgstead import agent
+from pgstead.agent.on_call.cards import POSTGRES
 from pgstead.errors import PlatformError
 from pgstead.machine import Capacity, Machine
 from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.neighbours import neighbours_on
 
 SECONDS = 30.0
 CGROUPS = "/sys/fs/cgroup"
@@ -26,7 +30,16 @@ def capacity_of(deployment: Deployment, machine: Machine) -> Capacity:
     found = _read(done.stdout) if done.code == 0 else None
     if found is None:
         raise PlatformError(f"host {host} does not say how large it is: {done.stderr.strip()}")
-    return found
+    cards = [card for other in neighbours_on(deployment, host) for card in other.cards]
+    servers = [card for card in cards if card.own.kind == POSTGRES]
+    given = [card.memory for card in servers if card.is_memory_given]
+    return replace(
+        found,
+        # Stacks of the first releases have no cards, and the script sees only those in its folder.
+        other_servers=max(found.other_servers, len(servers)) - len(given),
+        given_away=sum(given),
+        shares=tuple((card.stack, card.memory) for card in servers if card.memory),
+    )
 
 
 def _read(text: str) -> Capacity | None:

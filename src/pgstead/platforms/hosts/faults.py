@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from pgstead import agent
 from pgstead.platforms.faults import Breakage, Cut, HostFault, Process
-from pgstead.platforms.guests.faults import NO_RULES, TABLE, GuestBreaking
+from pgstead.platforms.guests.faults import GuestBreaking, no_rules
 from pgstead.platforms.hosts.processes import Processes
 
 
@@ -60,11 +60,11 @@ class HostBreaking(GuestBreaking):
         virtual_ip: str | None,
     ) -> float:
         """Break all machines of one host with one command, so that none sees another go first."""
-        return float(self._whole(how.value, machines, _silence(ports), virtual_ip))
+        return float(self._whole(how.value, machines, _silence(self.table, ports), virtual_ip))
 
     def restore_host(self, machines: Sequence[str]) -> None:
         """Let their packets pass, and their processes go on or start."""
-        self._whole("restore", machines, NO_RULES, None)
+        self._whole("restore", machines, no_rules(self.table), None)
 
     def _whole(self, how: str, machines: Sequence[str], rules: str, virtual_ip: str | None) -> str:
         here = [self.of(name) for name in machines]
@@ -78,12 +78,12 @@ class HostBreaking(GuestBreaking):
         return self._done(machines[0], words).stdout
 
 
-def _silence(ports: Collection[int]) -> str:
+def _silence(table: str, ports: Collection[int]) -> str:
     """Rules that drop what enters or leaves the host; no other table can let it pass."""
     listed = ", ".join(map(str, sorted(ports)))
-    lines = [NO_RULES, f"add table inet {TABLE}"]
+    lines = [no_rules(table), f"add table inet {table}"]
     for hook, way in (("prerouting", "iifname"), ("postrouting", "oifname")):
-        chain = f"inet {TABLE} {hook}"
+        chain = f"inet {table} {hook}"
         lines.append(f"add chain {chain} {{ type filter hook {hook} priority -300; }}")
         rule = f'add rule {chain} {way} != "lo" tcp'
         lines += (f"{rule} {end} {{ {listed} }} drop" for end in ("sport", "dport"))

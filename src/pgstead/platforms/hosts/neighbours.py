@@ -29,6 +29,7 @@ class Neighbour:
 
     stack: str
     cards: Sequence[Card]
+    runs: bool
 
     @property
     def ports(self) -> set[int]:
@@ -58,8 +59,8 @@ def neighbours_on(deployment: Deployment, host: str) -> list[Neighbour]:
     done = way.run(agent.command("hosts/neighbours.py", UNITS, CARDS), timeout=_SECONDS)
     stacks = json.loads(done.check(f"host {host} does not list its stacks").stdout)
     return [
-        Neighbour(stack, list(_cards(texts)))
-        for stack, texts in stacks.items()
+        Neighbour(stack, list(_cards(told["cards"])), told["runs"])
+        for stack, told in stacks.items()
         if stack != deployment.stack
     ]
 

@@ -16,6 +16,7 @@ from pgstead.modules.base import Facts
 from pgstead.parallel import for_each, together
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
+from pgstead.platforms.guests.faults import TABLE
 from pgstead.platforms.hosts import (
     disks,
     observe,
@@ -29,6 +30,7 @@ from pgstead.platforms.hosts import (
 from pgstead.platforms.hosts.capacity import capacity_of
 from pgstead.platforms.hosts.deployment import Deployment, MachineReach
 from pgstead.platforms.hosts.faults import HostBreaking
+from pgstead.platforms.hosts.neighbours import neighbours_on
 from pgstead.platforms.hosts.places import Places, recorded_places
 from pgstead.platforms.hosts.power import HostPower
 from pgstead.spec.hosts import HostsPlatform as Settings
@@ -264,6 +266,13 @@ class HostsPlatform:
         places = (one.place for one in self.deployment.recorded().values())
         return tuple(str(one["machine"]) for one in places if one.get(HOST) == host)
 
+    def stacks_beside(self, host: str) -> tuple[str, ...]:
+        """The other stacks that run on that host now."""
+        return tuple(other.stack for other in neighbours_on(self.deployment, host) if other.runs)
+
+    def stacks_beside_machine(self, machine: str) -> tuple[str, ...]:
+        return self.stacks_beside(self._host(machine))
+
     def boot_of(self, host: str) -> str:
         """Which boot the host is at; a connection to an earlier boot is closed."""
         login = self.deployment.login(host)
@@ -309,7 +318,10 @@ class HostsPlatform:
 
     def breaking(self) -> HostBreaking:
         """Ways to break machines, from the inside."""
-        return HostBreaking(self.reach, self._processes)
+        offset = self.deployment.settings.port_offset
+        return HostBreaking(
+            self.reach, self._processes, table=f"{TABLE}_{offset}" if offset else TABLE
+        )
 
     def _processes(self, machine: str) -> processes.Processes:
         way = self.reach(machine)
