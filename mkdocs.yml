@@ -40,6 +40,7 @@ nav:
       - docs/connecting.md
   - Platforms:
       - docs/hosts.md
+      - docs/shared-hosts.md
       - docs/layout.md
       - docs/local.md
       - docs/libvirt.md

@@ -127,11 +127,16 @@ def _problems(session: Session, machine: Machine) -> Iterator[_Problem]:
     if server is None:
         return
     if outcome.running:
+        platform = session.platform
+        others: tuple[str, ...] = ()
+        if isinstance(platform, HostsPlatform):
+            others = platform.stacks_beside(platform.host_at(machine.address))
+        whose = f", and for {', '.join(others)} on the same host" if others else ""
         yield _Problem(
             server.place[:-1],
             f"cannot get new packages without an upgrade of {some(outcome.running)}, which runs",
-            "Run `pgstead upgrade --packages` with the stack file as it was, and then this again;"
-            " upgrade a server of the host's own with apt.",
+            f"Run `pgstead upgrade --packages` with the stack file as it was{whose}, and then this"
+            " again; upgrade a server of the host's own with apt.",
         )
     yield from _unknown(session, machine, server, outcome.unknown)
 

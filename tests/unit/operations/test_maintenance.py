@@ -89,7 +89,7 @@ def test_the_successor_and_the_host_share_the_drain(
     def await_leaving(_sessions: object, seconds: float, what: str) -> None:
         waited.append(min(seconds, readers_need) if "postgres-3" in what else seconds)
 
-    def hand_over(scope: PatroniScope, _name: str) -> Iterator[Step]:
+    def hand_over(scope: PatroniScope, *_member: object) -> Iterator[Step]:
         with drain.drained(scope, "postgres-3"):
             yield from ()
 

@@ -13,12 +13,13 @@ from pgstead.clients.http import Unreachable
 from pgstead.errors import ClientError, PlatformError
 from pgstead.membership import TlsClient
 from pgstead.operations.sentinel import ReconnectingPlatform
-from pgstead.platforms.base import Platform, Power
+from pgstead.platforms.base import Platform, Power, SilentHost
 from pgstead.sentinel import observer as module
 from pgstead.sentinel.observation import Dcs, Machine
 from pgstead.sentinel.observer import TOO_LATE, Observer
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target
+from pgstead.waiting import wait
 
 TLS = TlsClient("", "", "")
 MEMBERS = tuple(Place(name, f"m-{name}", "127.9.0.1", 4443) for name in ("a", "b"))
@@ -180,3 +181,18 @@ def test_a_platform_that_failed_is_made_anew() -> None:
     assert ground.power("m-a").on
     assert ground.power("m-a").on
     assert len(made) == 2
+
+
+def test_a_silent_host_that_had_another_stack_is_spared() -> None:
+    class SharedHost(Fakes):
+        def stacks_beside_machine(self, machine: str) -> tuple[str, ...]:
+            return ("crm",) if machine == "m-a" else ()
+
+    host = SharedHost()
+    platform = ReconnectingPlatform(lambda: cast("Platform", host), switches_hosts=True)
+    for machine in ("m-b", "m-a"):
+        assert platform.power(machine).host is None
+        host.powers[machine] = Power(on=True, host=SilentHost(machine))
+    spared = SilentHost("m-a", "that would stop the stack crm too")
+    wait(lambda: platform.power("m-a").host == spared, deadline=30, what="the host's stacks")
+    assert platform.power("m-b").host == SilentHost("m-b")

@@ -98,7 +98,7 @@ def _patches(platform: HostsPlatform, host: str) -> SystemPatches:
         raise Refused(
             f"the sources of {host} would take its C library from {old} to {new}, which is another"
             " release of the system",
-            hint="nothing was changed; correct its sources, or see docs/upgrades.md",
+            hint="nothing was changed; correct its sources, or see docs/os-upgrade.md",
         )
     return found
 

@@ -60,4 +60,4 @@ def offset_advice(deployment: Deployment, needed: Mapping[str, Collection[int]])
     offset = free_offset_for(deployment, needed) if is_new else None
     if offset is None:
         return "choose another host"
-    return f"set `port_offset: {offset}` under `platform`, where all of this stack's ports are free"
+    return f"set `port_offset: {offset}` under `platform`"

@@ -6,6 +6,7 @@ Apart from the hosts' addresses, only machines that are not there yet are looked
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ from pgstead.membership import (
     PatroniMember,
 )
 from pgstead.modules.parts.software import numbers
+from pgstead.modules.patroni_server.machine import DATA
 from pgstead.parallel import for_each
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
@@ -103,6 +105,7 @@ def refusals(
         reasons = (
             *_reasons(deployment, looks, host, machine, wanted, advice=advice),
             *_sorting(deployment, known, machines, machine),
+            *_kept_with_other_ports(deployment, host, machine),
             *_etcd_on_arm(known, host, machine),
         )
         if deployment.settings.packages == "push":
@@ -149,6 +152,21 @@ def _sorting(
         yield f"its data is sorted by {machine.locale}, and {known.differing([host, *others])}"
 
 
+def _kept_with_other_ports(deployment: Deployment, host: str, machine: Machine) -> Iterator[str]:
+    """The data of etcd that `destroy` has kept beside PostgreSQL's names the former ports."""
+    if not isinstance(member := machine.membership, PatroniMember):
+        return
+    settings = deployment.places(machine).of(f"{DATA}/postgresql.conf")
+    text = deployment.on_host(deployment.login(host)).read(settings) or ""
+    if (found := re.search(r"^port = '(\d+)'", text, re.MULTILINE)) and int(
+        found[1]
+    ) != member.port:
+        yield (
+            f"its data on {host} is of a stack whose ports cannot change: set"
+            f" `port_offset: {int(found[1]) - POSTGRES_PORT}` under `platform`"
+        )
+
+
 def _etcd_on_arm(known: Systems, host: str, machine: Machine) -> Iterator[str]:
     """Before 3.5, etcd's own releases exit on arm64 (`checkSupportArch`); Debian's package runs."""
     release = machine.release if isinstance(machine.membership, EtcdMember) else None
@@ -191,9 +209,11 @@ def _reasons(
         for other in neighbours:
             if port in {taken for taken, _, _ in served(other)}:
                 yield f"{other.name} has port {port} of host {host} too: give one of them another"
-        if user := looks[host].listeners.get(port):
-            way = "correct `name` if you mean that one" if OTHER_STACK in user else "stop it"
-            yield f"port {port} of host {host} is used by {user}: {way}, or {advice()}"
+    listeners = looks[host].listeners
+    for user in dict.fromkeys(listeners[port] for port in own if port in listeners):
+        used = ", ".join(str(port) for port in own if listeners.get(port) == user)
+        way = "correct `name` if you mean that one" if OTHER_STACK in user else "stop it"
+        yield f"port {used} of host {host} is used by {user}: {way}, or {advice()}"
     for peer in looks:
         yield from _closed(deployment, looks, peer, host, own)
         # The new machines of that host name their own ports.
