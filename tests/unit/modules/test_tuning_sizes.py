@@ -54,7 +54,7 @@ def test_this_computer_keeps_about_postgresqls_defaults() -> None:
 
 def test_servers_of_other_stacks_get_their_part() -> None:
     assert share_of(Capacity(8704, 4, 100 * GB, other_servers=1)) == Share(4 * GB, 2, 50 * GB)
-    assert share_of(Capacity(8704, 4, 100 * GB, given_away=GB)) == Share(7 * GB, 4, 100 * GB)
+    assert share_of(Capacity(16 * GB, 4, 80 * GB, given_away=4 * GB)) == Share(11776, 3, 60 * GB)
 
 
 def test_values_follow_what_the_stack_file_gives() -> None:

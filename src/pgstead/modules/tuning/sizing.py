@@ -83,9 +83,11 @@ def share_of(machine: Capacity, *, servers: int = 1, etcd: int = 0, balancers: i
     others = SYSTEM + etcd * ETCD + balancers * BALANCER
     left = max(machine.memory - machine.given_away, machine.memory // 4)
     memory = max(left - others, left // 2)
-    disk = machine.disk and machine.disk // servers
-    wal_disk = machine.wal_disk and machine.wal_disk // servers
-    cores = max(1, machine.cores // servers)
+    # Who names a part of the memory takes as much of the rest; a small one causes no restart.
+    part = left / machine.memory if left * TOLERANCE < machine.memory else 1
+    disk = machine.disk and int(machine.disk * part) // servers
+    wal_disk = machine.wal_disk and int(machine.wal_disk * part) // servers
+    cores = max(1, round(machine.cores * part) // servers)
     return Share(memory // servers, cores, disk, machine.rotating, wal_disk)
 
 
