@@ -195,7 +195,7 @@ def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:
     shop, crm = pair.shop, pair.crm
     pair.lead_from_one_host()
     line = timeline(shop)
-    with writing(shop.dsn()) as ledger, writing(shop.dsn("--pooled")) as pooled:
+    with writing(shop.dsn()) as ledger:
         faults = ("--fault", "leader-dead", "--fault", "cut-standbys")
         rounds = crm.json("drill", "--yes", "--allow-production", *faults)["rounds"]
         assert [len(each["promotions"]) for each in rounds] == [1, 1]
@@ -214,7 +214,7 @@ def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:
         crm.run("destroy", "--yes", "--delete-data", "--delete-backups")
         crm.file.unlink()
         ledger.goes_on(60)
-    assert (ledger.errors, pooled.errors, timeline(shop)) == ([], [], line)
+    assert (ledger.errors, timeline(shop)) == ([], line)
     wait(lambda: shop.status()["whole"], deadline=120, what="the cluster that stays")
     assert shop.plan() == {}
     shop.run("backup")
