@@ -20,7 +20,7 @@ from support.hosts.stacks import VIRTUAL_IP, editing, leader_and_host, own_socke
 from support.hosts.systems import Options
 from support.ledger import writing
 from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
-# from support.staging import staging_copy
+from support.staging import staging_copy
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(5400)]
 
@@ -82,6 +82,7 @@ def test_two_clusters_and_a_staging_copy(tmp_path: Path) -> None:
         both_are_patched_with_one_switchover_each(pair)
         backed_up(pair.shop)
         with staging_copy(pair.shop, "db3") as copy:
+            assert (pair.shop.plan(), pair.crm.plan()) == ({}, {})
             a_host_that_leads_both_is_rebooted(pair, copy)
             a_host_that_leads_both_dies(pair, copy)
             one_is_drilled_restored_and_destroyed(pair)
@@ -197,7 +198,7 @@ def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:
     line = timeline(shop)
     with writing(shop.dsn()) as ledger:
         faults = ("--fault", "leader-dead", "--fault", "cut-standbys")
-        rounds = crm.json("drill", "--yes", "--allow-production", *faults)["rounds"]
+        rounds = crm.json("drill", "--yes", *faults)["rounds"]
         assert [len(each["promotions"]) for each in rounds] == [1, 1]
 
         execute(crm.dsn(), "CREATE TABLE notes AS SELECT 'kept' AS note")
@@ -211,7 +212,7 @@ def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:
         crm.run("destroy", "--yes")
         pair.write(crm, OTHER_IP, port_offset=500)
         assert "set `port_offset: 10`" in " ".join(crm.run("plan", code=1).stdout.split())
-        crm.run("destroy", "--yes", "--delete-data", "--delete-backups")
+        crm.run("destroy", "--yes", "--delete-data")
         crm.file.unlink()
         ledger.goes_on(60)
     assert (ledger.errors, timeline(shop)) == ([], line)
@@ -219,5 +220,5 @@ def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:
     assert shop.plan() == {}
     shop.run("backup")
     for host in pair.lab.hosts.values():
-        assert crm.name not in host.run("ls", "/var/lib/pgstead", REPOSITORY).stdout
+        assert crm.name not in host.run("ls", "/var/lib/pgstead").stdout
         assert shop.name in host.run("pgstead-host", "status").stdout
