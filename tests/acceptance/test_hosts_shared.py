@@ -12,18 +12,22 @@ from typing import Any
 import pytest
 
 from pgstead.waiting import wait
+from support import debian
+from support.apt_repository import UNSTABLE, repository
 from support.backups import backed_up, execute, now
 from support.hosts.fixtures import hosts
 from support.hosts.installed import OLDER
-from support.hosts.lab import NETWORK, THREE, Host, Lab
+from support.hosts.lab import GATEWAY, NETWORK, THREE, Host, Lab
 from support.hosts.stacks import VIRTUAL_IP, editing, leader_and_host, own_sockets, platform
 from support.hosts.systems import Options
 from support.ledger import writing
+from support.released_backups import released_command
 from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
 from support.staging import staging_copy
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(5400)]
 
+NAMES = ("shop", "crm")
 REPOSITORY = "/mnt/backups"
 OTHER_IP = str(NETWORK[101])
 
@@ -67,7 +71,7 @@ def shared_hosts(folder: Path) -> Iterator[Pair]:
         lab.hosts["db1"].run("chown", "postgres:", REPOSITORY)
         environment = own_sockets(lab) | {"HOME": str(folder)}
         stacks = []
-        for name in ("shop", "crm"):
+        for name in NAMES:
             (folder / name).mkdir()
             making = stack_in(folder / name, name, environment=environment, deadline=1800)
             stacks.append(opened.enter_context(making))
@@ -87,6 +91,42 @@ def test_two_clusters_and_a_staging_copy(tmp_path: Path) -> None:
             a_host_that_leads_both_dies(pair, copy)
             one_is_drilled_restored_and_destroyed(pair)
             copy.becomes_whole(120)
+
+
+def test_another_major_version_beside_a_stack_of_an_earlier_release(own_folder: Path) -> None:
+    old = released_command(own_folder, "85d1c211")
+    if old is None:
+        pytest.skip("this needs the project's history")
+    single = {"etcd": {"members": 1}, "postgres": {"members": 1}, "timings": FEW_CHECKS}
+    with (
+        hosts({"db1": "trixie"}, with_packages=["db1"]) as lab,
+        repository(own_folder / "mirror") as mirror,
+    ):
+        mirror.add(debian.archives("sid", UNSTABLE, Path(lab.images["db1"])))
+        mirror.publish("trixie-pgdg")
+        direct = f'Acquire::http::Proxy::{GATEWAY} "DIRECT";'
+        lab.hosts["db1"].run("tee", "/etc/apt/apt.conf.d/90direct", given=direct)
+        lab.hosts["db1"].run("rm", OLDER)
+        with lab.inside(), mirror.served(GATEWAY) as url:
+            shop, crm = (
+                Stack(own_folder / name, name, (), own_sockets(lab), 900) for name in NAMES
+            )
+            for stack in (shop, crm):
+                (stack.folder / "home").mkdir(parents=True)
+            shop.write(single, platform=platform(lab, "db1"))
+            shop.run("up", "--yes", command=old)
+            own = {"port_offset": 10, "postgresql_mirror": {"url": url, "key": mirror.key}}
+            newer = {"members": 1, "version": 18, "package_source": "postgresql"}
+            crm.write({**single, "postgres": newer}, platform=platform(lab, "db1") | own)
+            with writing(shop.dsn()) as ledger:
+                crm.up()
+                ledger.goes_on()
+            assert ledger.errors == []
+            shop.run("status", "--wait", "60", command=old)
+            shop.up()
+            majors = [execute(stack.dsn(), "SHOW server_version")[0][:2] for stack in (shop, crm)]
+            assert majors == ["17", "18"]
+            assert crm.plan() == {}
 
 
 def the_second_is_told_how_it_fits(pair: Pair) -> None:

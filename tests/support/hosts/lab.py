@@ -159,7 +159,7 @@ if [ -e "$folder/own.tar" ]; then
     touch -r "$root/usr" "$root/etc/.updated" "$root/var/.updated"
 fi
 cd "$root"
-[ ! -d "$folder/../shared" ] || { mkdir -p mnt/backups && mount --bind "$folder/../shared" mnt/backups; }
+[ ! -d "$folder/../shared" ] || mount --mkdir --bind "$folder/../shared" mnt/backups
 mount -t proc -o nosuid,nodev,noexec proc proc
 mount --bind proc/sys proc/sys
 mount --bind proc/sys/net proc/sys/net
