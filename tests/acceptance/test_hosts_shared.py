@@ -159,7 +159,7 @@ def the_second_is_told_how_it_fits(pair: Pair) -> None:
     for stack, port in ((shop, "5432"), (crm, "5442")):
         assert execute(stack.dsn("--pooled"), "SHOW port") == [port]
         assert execute(stack.dsn(), "SHOW shared_buffers") == ["128MB"]
-    assert "pg_up 1" in crm.run("metrics").stdout
+    assert re.findall(r"(?m)^pg_up{.*} (.*)", crm.run("metrics").stdout) == ["1"] * 3
 
     with editing(crm) as document:
         document["platform"]["port_offset"] = 0
