@@ -52,7 +52,8 @@ ACCEPTED = {
 
 KEY = SimpleNamespace(private="private", public="ssh-ed25519 AAAA")
 BY_HAND: dict[str, dict[str, object]] = {
-    "guests/let-in.sh.j2": {"host": KEY, "admin": KEY, "user": "admin"},
+    "guests/let-in.sh.j2": {"host": KEY, "admin": KEY, "user": "admin", "former": "-e AAAA"},
+    "guests/shut-out.sh.j2": {"user": "admin", "former": "-e AAAA"},
     "guests/lxc-init.sh.j2": {"at": "/mnt"},
     "logs/rotate.sh.j2": {"machines": "/machines", "older": "2 1", "max_bytes": 100},
     "packages/install-from-postgresql-once.sh.j2": {"done": "/done"},

@@ -86,7 +86,9 @@ def let_in(doors: Sequence[Login], owner: str, keys: Keys) -> None:
     for door in doors:
         _as_owner(door, owner, "true\n")
     for door in doors:
-        _as_owner(door, owner, _script("let-in", door.machine, door.user, keys.newest()))
+        _as_owner(
+            door, owner, _script("guests/let-in.sh.j2", door.machine, door.user, keys.newest())
+        )
 
 
 def renew(way: Reach, machine: str, user: str, keys: Keys, private_key: Path | None) -> None:
@@ -99,12 +101,12 @@ def renew(way: Reach, machine: str, user: str, keys: Keys, private_key: Path | N
     transport = way.transport if isinstance(way, GuestReach) else None
     target = transport.target if isinstance(transport, SshTransport) else None
     user = target.user if target else user
-    _as_root(way, machine, _script("let-in", machine, user, keys))
+    _as_root(way, machine, _script("guests/let-in.sh.j2", machine, user, keys))
     if target is not None:
         with TemporaryDirectory(prefix="pgstead-") as folder:
             enter = ssh_ways(keys.newest(), Path(folder), private_key)
             _await_login(enter(machine, target.address, user), machine)
-    _as_root(way, machine, _script("shut-out", machine, user, keys))
+    _as_root(way, machine, _script("guests/shut-out.sh.j2", machine, user, keys))
 
 
 def _await_login(way: Reach, machine: str) -> None:
@@ -126,12 +128,12 @@ def _await_login(way: Reach, machine: str) -> None:
             way.close()
 
 
-def _script(name: str, machine: str, user: str, keys: Keys) -> str:
+def _script(template: str, machine: str, user: str, keys: Keys) -> str:
     """`former` are the options with which grep finds the former keys."""
     former = (word for one in keys.admins()[:-1] for word in ("-e", one.public.split()[1]))
     return render(
         "pgstead.agent",
-        f"guests/{name}.sh.j2",
+        template,
         host=keys.host(machine),
         admin=keys.admin(),
         former=shlex.join(former),
