@@ -54,6 +54,8 @@ def destroy(
     with open_session(file, command="destroy", name=former) as session:
         if former:
             session.must_exist()
+        if session.platform.kind == "hosts":
+            session.platform.resolve()  # refuses other ports: this may be the file of another stack
         if delete_backups:
             _check_backups(session)
         data = Data.DELETE if delete_data else Data.KEEP

@@ -73,20 +73,24 @@ def refuse_strangers(
         return
     named = {*others.ignored, *(session.stack.name for session in sessions)}
 
-    def strangers(host: str) -> list[str]:
+    def stacks(host: str) -> set[str]:
         with suppress(Unreachable):
-            return [name for name in platform.stacks_beside(host) if name not in named]
-        return []
+            return set(platform.stacks_beside(host))
+        return set()
 
-    found = {host: names for host, names in for_each(strangers, hosts).items() if names}
-    if names := sorted({name for each in found.values() for name in each}):
+    seen = for_each(stacks, hosts)
+    there = {name for names in seen.values() for name in names}
+    found = [host for host, names in seen.items() if names - named]
+    if names := sorted(there - named):
         subject = (
             f"the stack {names[0]} runs"
             if len(names) == 1
             else f"the stacks {', '.join(names)} run"
         )
+        unknown = [name for name in others.ignored if name not in there]
+        typo = f"; no stack called {some(unknown)} runs there" if unknown else ""
         raise Refused(
-            f"{subject} on {some(found)} too, and {effect}",
+            f"{subject} on {some(found)} too, and {effect}{typo}",
             hint="take each along with `--with FILE`, or go on regardless with"
             f" `{' '.join(f'--ignore {name}' for name in names)}`",
         )
