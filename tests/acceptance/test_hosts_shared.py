@@ -202,9 +202,12 @@ def both_are_patched_with_one_switchover_each(pair: Pair) -> None:
 
 def a_host_that_leads_both_is_rebooted(pair: Pair, copy: Stack) -> None:
     shop, crm = pair.shop, pair.crm
-    shop.run("switchover", "--to", "postgres-3", "--yes", code=None)
+    shop.run("switchover", str(shop.file), "--to", "postgres-3", "--yes", code=None)
     host = pair.lead_from_one_host()
-    boot, words = host.boot_id, ("maintenance", "db3", "--reboot", "--yes", "--drain", "2")
+    boot, words = (
+        host.boot_id,
+        ("maintenance", str(shop.file), "db3", "--reboot", "--yes", "--drain", "2"),
+    )
     assert f"the stacks {crm.name}, {copy.name} run on db3" in shop.run(*words, code=1).stderr
     words += ("--with", str(crm.file))
     assert f"--ignore {copy.name}" in shop.run(*words, "--with", str(copy.file), code=1).stderr
@@ -258,7 +261,7 @@ def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:
     assert (ledger.errors, timeline(shop)) == ([], line)
     wait(lambda: shop.status()["whole"], deadline=120, what="the cluster that stays")
     assert shop.plan() == {}
-    shop.run("backup")
+    shop.run("backup", str(shop.file))
     for host in pair.lab.hosts.values():
         assert crm.name not in host.run("ls", "/var/lib/pgstead").stdout
         assert shop.name in host.run("pgstead-host", "status").stdout

@@ -159,10 +159,10 @@ def everything(session: StackView, name: str | None = None) -> tuple[Servers | E
 def servers(session: StackView) -> tuple[Servers, ...]:
     """PostgreSQL's clusters and servers that have backups; maybe none."""
     if session.stack.backup is None:
-        raise SpecError(
-            f"the stack {session.stack.name} has no backups",
-            hint=f"add `backup: {{}}` to {session.file}, and run `pgstead up`",
-        )
+        hint = f"add `backup: {{}}` to {session.file}, and run `pgstead up`"
+        if session.stack.staging is not None:
+            hint = f"a staging copy takes none; name the file of {session.stack.staging.of}"
+        raise SpecError(f"the stack {session.stack.name} has no backups", hint=hint)
     machines = {one.name: one for one in session.machines}
     return tuple(
         one for one in every_server(session) if one.scope or has_backups(machines[one.name])
