@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -132,7 +133,7 @@ def test_another_major_version_beside_a_stack_of_an_earlier_release(own_folder: 
 def the_second_is_told_how_it_fits(pair: Pair) -> None:
     shop, crm, host = pair.shop, pair.crm, pair.lab.hosts["db1"]
 
-    def planned(code: int) -> str:
+    def planned(code: int | None) -> str:
         done = crm.run("plan", code=code)
         return " ".join((done.stdout + done.stderr).split())
 
@@ -161,9 +162,16 @@ def the_second_is_told_how_it_fits(pair: Pair) -> None:
         assert execute(stack.dsn(), "SHOW shared_buffers") == ["128MB"]
     assert re.findall(r"(?m)^pg_up{.*} (.*)", crm.run("metrics").stdout) == ["1"] * 3
 
+    state = crm.folder / ".pgstead"
+    kept = state.rename(crm.folder / "lost")
+    assert "the virtual IP" not in planned(None), "it is its own, though the state is lost"
+    shutil.rmtree(state, ignore_errors=True)
+    kept.rename(state)
+
     with editing(crm) as document:
         document["platform"]["port_offset"] = 0
     assert "the stack has 10, and its ports cannot change" in planned(2)
+    assert "its ports cannot change" in crm.run("destroy", "--yes", code=2).stderr
     pair.write(crm, OTHER_IP, port_offset=10)
     seen = shop.status(str(crm.file), "--wait", "120", code=0)["stacks"]
     assert len(seen) == 2

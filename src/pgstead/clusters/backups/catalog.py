@@ -160,8 +160,8 @@ def servers(session: StackView) -> tuple[Servers, ...]:
     """PostgreSQL's clusters and servers that have backups; maybe none."""
     if session.stack.backup is None:
         hint = f"add `backup: {{}}` to {session.file}, and run `pgstead up`"
-        if session.stack.staging is not None:
-            hint = f"a staging copy takes none; name the file of {session.stack.staging.of}"
+        if staging := getattr(session.stack, "staging", None):
+            hint = f"a staging copy takes none; name the file of {staging.of}"
         raise SpecError(f"the stack {session.stack.name} has no backups", hint=hint)
     machines = {one.name: one for one in session.machines}
     return tuple(

@@ -117,6 +117,14 @@ def _is_due(
 ) -> bool:
     if patches[address].packages or patches[address].needs_reboot or _is_resting(sessions, address):
         return True
+    for session in sessions:  # an interrupted run may have taken it back, and started nothing
+        here = (
+            name
+            for name, machine in PackageUpgrade(session).machines.items()
+            if machine.address == address
+        )
+        if not all(session.platform.power(machine).on for machine in here):
+            return True
     found = (each for session in sessions for each in _programs(session, address).values())
     return any(program.is_behind for programs in found for program in programs)
 

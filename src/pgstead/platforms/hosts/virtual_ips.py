@@ -37,7 +37,7 @@ def refusals(
         if any(_is_unchanged(deployment, resource) for resource in balancers):
             continue
         try:
-            if not _is_own(deployment, address):
+            if not _is_own(deployment, address, machines):
                 reasons = tuple(dict.fromkeys(_conflicts(deployment, address, machines)))
                 found |= {machine.name: reasons for machine in machines}
         except PlatformError:  # it may be this stack's, and the plan reports that host anyway
@@ -50,13 +50,15 @@ def _is_unchanged(deployment: Deployment, resource: Resource) -> bool:
     return record is not None and record.values.get(_KEY) == resource.values.get(_KEY)
 
 
-def _is_own(deployment: Deployment, address: str) -> bool:
-    for record in deployment.recorded().values():
-        if "host" in record.place and "data" in record.place and not record.place["data"]:
-            way = deployment.on_host(deployment.login_of(record.place))
-            text = way.read(recorded_places(deployment.stack, record.place).of(CONFIGURATION))
-            if re.search(rf"virtual_ipaddress {{[^}}]*\s{re.escape(address)}[\s/]", text or ""):
-                return True
+def _is_own(deployment: Deployment, address: str, machines: Sequence[Machine]) -> bool:
+    """By keepalived's files, which outlive a lost state; also of load balancers that leave."""
+    balancers = (record for record in deployment.recorded().values() if _KEY in record.values)
+    recorded = (record.place for record in balancers if "host" in record.place)
+    for place in (*map(deployment.place, machines), *recorded):
+        way = deployment.on_host(deployment.login_of(place))
+        text = way.read(recorded_places(deployment.stack, place).of(CONFIGURATION))
+        if re.search(rf"virtual_ipaddress {{[^}}]*\s{re.escape(address)}[\s/]", text or ""):
+            return True
     return False
 
 
