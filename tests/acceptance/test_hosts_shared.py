@@ -165,6 +165,9 @@ def the_second_is_told_how_it_fits(pair: Pair) -> None:
     state = crm.folder / ".pgstead"
     kept = state.rename(crm.folder / "lost")
     assert "the virtual IP" not in planned(None), "it is its own, though the state is lost"
+    pair.write(crm, OTHER_IP, port_offset=20)
+    assert "the stack has 10" in crm.run("adopt", "--yes", code=2).stderr
+    pair.write(crm, OTHER_IP, port_offset=10)
     shutil.rmtree(state, ignore_errors=True)
     kept.rename(state)
 

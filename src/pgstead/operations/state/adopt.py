@@ -41,6 +41,8 @@ from pgstead.operations.state.recover_secrets import enter, recover, renewable
 from pgstead.operations.stored_state import latest, opened
 from pgstead.operations.tuning import measure
 from pgstead.platforms.base import Found
+from pgstead.platforms.hosts.deployment import check_port_offset
+from pgstead.spec.hosts import HostsPlatform as HostsSettings
 
 MACHINES, REPOSITORY, EXPORT = "the machines", "the backup repository", "the export"
 
@@ -112,6 +114,9 @@ def adopt(
     _check_lost(url, stack.name)
     content = _exported(stack.name, source)
     found = _choose(_look(stack, file), content, source.stack_id, file, stack.name)
+    if isinstance(stack.platform, HostsSettings):
+        with stack.located():
+            check_port_offset(stack.platform, (machine.place for machine in found.machines))
     stored, unread = _stored(stack, file, found, source, content)
     content = latest(stored.values()) if stored else None
     taken_from = next((place for place, one in stored.items() if one is content), "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -103,15 +103,9 @@ class Deployment:
         }
 
     def port_offset(self) -> int:
-        """Raises `SpecError` if it has changed: other ports may be those of another stack."""
-        wanted = self.settings.port_offset
-        for record in self.recorded().values():
-            if "host" in record.place and (made := record.place.get("port_offset", 0)) != wanted:
-                raise SpecError(
-                    f"is {wanted}, but the stack has {made}, and its ports cannot change",
-                    hint=f"set it to {made} again",
-                ).about("platform.port_offset")
-        return wanted
+        """Raises `SpecError` if it has changed."""
+        check_port_offset(self.settings, (record.place for record in self.recorded().values()))
+        return self.settings.port_offset
 
     def login(self, host: str) -> HostLogin:
         """How to log in to a host of the stack file."""
@@ -225,6 +219,16 @@ class Deployment:
     def known(self, machine: str) -> Recorded | None:
         """What the state recorded of a machine, if anything."""
         return self.recorded().get(f"{KIND}.{machine}")
+
+
+def check_port_offset(settings: HostsPlatform, places: Iterable[Mapping[str, Any]]) -> None:
+    """Raise `SpecError` if machines were made with another: these ports may be another stack's."""
+    for place in places:
+        if "host" in place and (made := place.get("port_offset", 0)) != settings.port_offset:
+            raise SpecError(
+                f"is {settings.port_offset}, but the stack has {made}, and its ports cannot change",
+                hint=f"set it to {made} again",
+            ).about("platform.port_offset")
 
 
 @dataclass(frozen=True)
