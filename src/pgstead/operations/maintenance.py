@@ -114,7 +114,8 @@ def begin(
     """
     with open_sessions(file, others, "maintenance") as sessions:
         check(sessions, host, reboot=reboot)
-        refuse_strangers(sessions, others, [host], _EFFECT)
+        with suppress(Unreachable):  # it may be dead, and is asked again before a reboot
+            refuse_strangers(sessions, others, [host], _EFFECT)
         first, *more = (_planned(*each) for each in _sharing(sessions, host))
         planned = replace(first, others=tuple(more))
         if not accept(planned):
@@ -172,8 +173,8 @@ def rest(
 
     def rebooting(reboot: Reboot) -> Steps:
         yield from reboot.work(_address(first, host))
-        refuse_strangers(sessions, others, [host], _EFFECT)  # one may have started meanwhile
-        yield from _reboot(first, _on(first, host)[0], host)
+        confirm = partial(refuse_strangers, sessions, others, [host], _EFFECT)
+        yield from _reboot(first, _on(first, host)[0], host, confirm)
 
     with ExitStack() as draining:
         for (session, name), plan in zip(more, theirs, strict=True):
@@ -482,8 +483,11 @@ def _tell_agents(session: Session) -> None:
     note_maintenance(session, list(session.resting))
 
 
-def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:
-    """The boot that ends is noted: a repeated command does not reboot the host once more."""
+def _reboot(session: Session, platform: HasHosts, host: str, confirm: Callable[[], None]) -> Steps:
+    """The boot that ends is noted: a repeated command does not reboot the host once more.
+
+    `confirm` may refuse at the last moment.
+    """
 
     def reboot() -> None:
         noted = session.state.maintenance()
@@ -495,6 +499,7 @@ def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:
                 raise
             return  # it is rebooting already
         if before in (None, now):
+            confirm()
             session.state.note_maintenance({**noted, host: {**noted[host], "boot": now}})
             platform.reboot(host)
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from pgstead.agent.common.units import some
-from pgstead.errors import Refused, SpecError, Unreachable
+from pgstead.errors import Refused, SpecError
 from pgstead.operations.session import Session, open_session
 from pgstead.parallel import for_each
 from pgstead.platforms.hosts.platform import HostsPlatform
@@ -34,12 +34,12 @@ NO_OTHERS = OtherStacks()
 @contextmanager
 def open_sessions(file: Path, others: OtherStacks, command: str) -> Iterator[list[Session]]:
     """That of the file comes first. All are locked before any work begins."""
-    files = {given.resolve(): given for given in reversed((file, *others.files))}
+    files: dict[Path, Path] = {}
+    for given in (file, *others.files):
+        files.setdefault(given.resolve(), given)
     with ExitStack() as opened:
         sessions = [
-            opened.enter_context(open_session(given, command=command))
-            for given in dict.fromkeys((file, *others.files))
-            if given in files.values()
+            opened.enter_context(open_session(given, command=command)) for given in files.values()
         ]
         for session in sessions:
             session.must_exist()
@@ -66,21 +66,15 @@ def refuse_strangers(
 ) -> None:
     """Raise `Refused` if a stack that was not named runs on one of the first stack's `hosts`.
 
-    `effect` says what the work would do to it. A host that does not answer has none that runs.
+    `effect` says what the work would do to it. Raises `Unreachable` if a host does not answer.
     """
     platform = sessions[0].platform
     if not isinstance(platform, HostsPlatform):
         return
     named = {*others.ignored, *(session.stack.name for session in sessions)}
-
-    def stacks(host: str) -> set[str]:
-        with suppress(Unreachable):
-            return set(platform.stacks_beside(host))
-        return set()
-
-    seen = for_each(stacks, hosts)
+    seen = for_each(platform.stacks_beside, hosts)
     there = {name for names in seen.values() for name in names}
-    found = [host for host, names in seen.items() if names - named]
+    found = [host for host, names in seen.items() if not named.issuperset(names)]
     if names := sorted(there - named):
         subject = (
             f"the stack {names[0]} runs"

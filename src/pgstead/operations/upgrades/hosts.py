@@ -31,6 +31,8 @@ from pgstead.platforms.guests.packages import SystemPatches
 from pgstead.platforms.hosts.platform import HostsPlatform
 from pgstead.waiting import working
 
+_EFFECT = "would be rebooted without a switchover"
+
 
 def patch_hosts(
     file: Path,
@@ -58,7 +60,7 @@ def patch_hosts(
                 hint="without it, the command upgrades the servers' packages",
             )
         hosts = hosts_at(first)
-        refuse_strangers(sessions, others, hosts.values(), "would be rebooted without a switchover")
+        refuse_strangers(sessions, others, hosts.values(), _EFFECT)
         stoppable(lambda: PackageUpgrade(first).ask_sources(say), **stopping, tell=tell)
         patches = for_each(lambda address: _patches(platform, hosts[address]), hosts)
         due = {address: hosts[address] for address in hosts if _is_due(sessions, address, patches)}
@@ -82,6 +84,7 @@ def patch_hosts(
         while due:
             host = due.pop(_order(sessions, due)[0])
             maintenance.check(sessions, host)
+            refuse_strangers(sessions, others, [host], _EFFECT)  # one may have started meanwhile
             work = maintenance.Reboot(partial(_install, sessions), spared=tuple(due))
             maintenance.rest(sessions, host, work, others=others, say=say, tell=tell, again=again)
             done.append(host)
