@@ -99,8 +99,11 @@ def _holds_cluster(session: Session, name: str) -> Callable[[], bool]:
     return lambda: read_keys(client, scope, HOLD_KEY) != {}
 
 
-def _would_stop(stacks: Collection[str]) -> str:
-    return f"that would stop the stack {', '.join(stacks)} too"
+def _spared_for(stacks: Collection[str] | None) -> str:
+    """Why a host with these other stacks stays on; None stands for unknown ones."""
+    if stacks is None:
+        return "it has not told this sentinel whether another stack runs there"
+    return f"that would stop the stack {', '.join(stacks)} too" if stacks else ""
 
 
 def _sees_hosts(session: Session) -> bool:
@@ -133,8 +136,9 @@ class ReconnectingPlatform:
         )
         if found.host is None:
             self._ask_for_other_stacks(machine)
-        elif others := self._beside.get(machine):
-            return replace(found, host=replace(found.host, spared=_would_stop(others)))
+        elif not found.host.spared:
+            spared = _spared_for(self._beside.get(machine))
+            return replace(found, host=replace(found.host, spared=spared))
         return found
 
     def _ask_for_other_stacks(self, machine: str) -> None:

@@ -116,7 +116,8 @@ def with_a_sentinel(stack: Stack) -> str:
     if power is not None and power.off is not None and power.may_stop_everything:
         silent = (
             "A host that does not answer is switched off by platform.power.off, unless etcd would"
-            " lose its quorum: that takes some seconds more, and the time of your commands."
+            " lose its quorum or another stack runs there: that takes some seconds more, and the"
+            " time of your commands."
         )
     elif power is not None:
         silent = (

@@ -190,9 +190,13 @@ def test_a_silent_host_that_had_another_stack_is_spared() -> None:
 
     host = SharedHost()
     platform = ReconnectingPlatform(lambda: cast("Platform", host), switches_hosts=True)
+    host.powers["m-c"] = Power(on=True, host=SilentHost("m-c"))
+    unknown = platform.power("m-c").host
+    assert unknown is not None
+    assert "has not told this sentinel" in unknown.spared
     for machine in ("m-b", "m-a"):
         assert platform.power(machine).host is None
         host.powers[machine] = Power(on=True, host=SilentHost(machine))
     spared = SilentHost("m-a", "that would stop the stack crm too")
     wait(lambda: platform.power("m-a").host == spared, deadline=30, what="the host's stacks")
-    assert platform.power("m-b").host == SilentHost("m-b")
+    wait(lambda: platform.power("m-b").host == SilentHost("m-b"), deadline=30, what="no stacks")
