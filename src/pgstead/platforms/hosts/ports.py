@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 from pgstead.machine import Machine
@@ -27,18 +27,25 @@ def _used_ports(deployment: Deployment, host: str) -> set[int]:
     return listening.union(*(other.ports for other in neighbours_on(deployment, host)))
 
 
-def needed_ports(deployment: Deployment, machines: Iterable[Machine]) -> dict[str, set[int]]:
-    """By host: what the machines serve, and the port of a server's temporary copy."""
+def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:
+    """The ports that those machines serve, by host."""
     found: dict[str, set[int]] = {}
     for machine in machines:
         ports = found.setdefault(deployment.host_at(machine.address), set())
         ports.update(port for port, _, _ in served(machine))
+    return {host: sorted(ports) for host, ports in found.items()}
+
+
+def needed_ports(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:
+    """Like `ports_of`, with the port of each server's temporary copy."""
+    found, preview = ports_of(deployment, machines), PREVIEW_PORT + deployment.settings.port_offset
+    for machine in machines:
         if isinstance(machine.membership, PatroniMember | StandaloneServer):
-            ports.add(PREVIEW_PORT + deployment.settings.port_offset)
+            found[deployment.host_at(machine.address)].append(preview)
     return found
 
 
-def free_offset(deployment: Deployment, machines: Iterable[Machine]) -> int | None:
+def free_offset(deployment: Deployment, machines: Sequence[Machine]) -> int | None:
     """The lowest `port_offset` for these machines that is free on all their hosts, if any is."""
     return free_offset_for(deployment, needed_ports(deployment, machines))
 

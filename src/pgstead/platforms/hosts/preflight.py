@@ -31,7 +31,7 @@ from pgstead.parallel import for_each
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.neighbours import neighbours_on
-from pgstead.platforms.hosts.ports import needed_ports, offset_advice
+from pgstead.platforms.hosts.ports import needed_ports, offset_advice, ports_of
 from pgstead.platforms.hosts.systems import ANYWHERE, Systems
 
 SECONDS = 60.0
@@ -240,15 +240,6 @@ def _closed(
 
 def _between_servers(deployment: Deployment) -> set[int]:
     return {port + deployment.settings.port_offset for port in BETWEEN_SERVERS}
-
-
-def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:
-    """The ports that those machines serve, by host."""
-    found: dict[str, set[int]] = {}
-    for machine in machines:
-        mine = found.setdefault(deployment.host_at(machine.address), set())
-        mine.update(port for port, _, _ in served(machine))
-    return {host: sorted(ports) for host, ports in found.items()}
 
 
 def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str, HostReport]:
