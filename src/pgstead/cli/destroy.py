@@ -50,7 +50,9 @@ def destroy(
         (doomed,) = announced
         _show_removal(made, doomed, err())
         needed = made.pending or delete_data or delete_backups
-        return not needed or confirm(_question(made, doomed, keeps_data=not delete_data), yes=yes)
+        stack = f"the stack {former or f'of {file.absolute()}'}"
+        question = _question(stack, made, doomed, keeps_data=not delete_data)
+        return not needed or confirm(question, yes=yes)
 
     asking = Asking(accept, lambda: progress(err()), warn)
     with telling():
@@ -81,6 +83,8 @@ def _show_removal(plan: Plan, doomed: Deletion, console: Console) -> None:
     for change in plan.pending:
         sign, style = SIGNS[change.action]
         line = Text.assemble((f"{sign} ", style), (change.address, "bold"))
+        if change.recorded and (host := change.recorded.place.get("host")):
+            line.append(f" on {host}")
         if change.address in losing:
             line.append(" (data deleted for good)", style="dim")
         elif change.kind == MACHINE and change.action is Action.FORGET:
@@ -100,7 +104,7 @@ def _places(deletion: Deletion) -> Iterator[str]:
         yield f"the backups in {deletion.backups}"
 
 
-def _question(plan: Plan, doomed: Deletion, *, keeps_data: bool) -> str:
+def _question(stack: str, plan: Plan, doomed: Deletion, *, keeps_data: bool) -> str:
     what = [f"the data of {', '.join(doomed.machines)}"] if doomed.machines else []
     what += ["the kept data listed above"] if doomed.old_data else []
     what += ["the backups"] if doomed.backups else []
@@ -108,7 +112,7 @@ def _question(plan: Plan, doomed: Deletion, *, keeps_data: bool) -> str:
     if not plan.pending:
         return f"Delete {deleting}?" if doomed else "Found nothing to delete. Clean up anyway?"
     keeping = ", but keep its data" if keeps_data else ""
-    return f"Remove all of this{keeping}" + (f", and delete {deleting}?" if doomed else "?")
+    return f"Remove {stack}{keeping}" + (f", and delete {deleting}?" if doomed else "?")
 
 
 def _outcome(done: Destroyed) -> Iterator[str]:

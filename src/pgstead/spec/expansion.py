@@ -163,7 +163,7 @@ def crowded(cluster: Cluster, platform: Platform) -> Iterator[tuple[TreePath, st
                 (part, "members"),
                 (
                     f"{members} {what} need {members} hosts, and {there} in platform.hosts: two of"
-                    " a kind on one host would fail together"
+                    f" a kind on one host would fail together. Add hosts, or set `members: {hosts}`"
                 ),
             )
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from pgstead.agent.common.units import counted
 from pgstead.modules.parts.etcd_versions import loses_promotions
 from pgstead.modules.parts.software import numbers
 
@@ -251,7 +252,8 @@ def rest(view: View | None, peer_url: str) -> Next:
     if view is None or seat is None or not seat.healthy:
         return Next(Do.GO, "it does not serve, so this interrupts nothing")
     if len(view.voters) - 1 < quorum(len(view.voters)) and not seat.learner:
-        return Next(Do.REFUSE, f"etcd would lose its quorum: it has {len(view.voters)} members")
+        voters = counted(len(view.voters), "member")
+        return Next(Do.REFUSE, f"etcd would lose its quorum: it has {voters}")
     return restart(view, peer_url)
 
 
