@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from support.hosts.lab import GATEWAY, NETWORK, THREE, Host, Lab
 from support.hosts.stacks import VIRTUAL_IP, editing, leader_and_host, own_sockets, platform
 from support.hosts.systems import Options
 from support.ledger import writing
+from support.members import session_of
 from support.released_backups import released_command
 from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
 from support.staging import staging_copy
@@ -90,6 +92,7 @@ def test_two_clusters_and_a_staging_copy(tmp_path: Path) -> None:
             assert (pair.shop.plan(), pair.crm.plan()) == ({}, {})
             a_host_that_leads_both_is_rebooted(pair, copy)
             a_host_that_leads_both_dies(pair, copy)
+            a_sentinel_spares_a_shared_host(pair)
             one_is_drilled_restored_and_destroyed(pair)
             copy.becomes_whole(120)
 
@@ -200,7 +203,11 @@ def both_are_patched_with_one_switchover_each(pair: Pair) -> None:
     before = [(timeline(stack), execute(stack.dsn(), "SELECT version()")) for stack in (shop, crm)]
     words += ("--reboot", "--with", str(crm.file))
     with writing(shop.dsn()) as first, writing(crm.dsn()) as second:
-        assert shop.json(*words)["rebooted"] == ["db3", "db1", "db2"]
+        a_failure_of_apt_stays_on_one_host(pair, words)
+        killed_at(shop, words, "wait for db1 to boot")
+        wait(lambda: every[0].boot_id not in boots, deadline=300, what="db1")
+        every[0].wait_until_up()
+        assert shop.json(*words)["rebooted"] == ["db1", "db2"]
         first.goes_on(60)
         second.goes_on(60)
     assert not boots & {host.boot_id for host in every}
@@ -209,6 +216,28 @@ def both_are_patched_with_one_switchover_each(pair: Pair) -> None:
         assert execute(stack.dsn(), "SELECT version()") != version
     assert shop.json(*words)["rebooted"] == []
     pair.become_whole()
+
+
+def a_failure_of_apt_stays_on_one_host(pair: Pair, words: tuple[str, ...]) -> None:
+    host, hook = pair.lab.hosts["db3"], "/etc/apt/apt.conf.d/99failing"
+    host.run("tee", hook, given='DPkg::Pre-Invoke { "false"; };')
+    assert "repair apt on db3" in pair.shop.run(*words, code=1).stderr
+    assert (pair.shop.leader(), pair.crm.leader()) == ("postgres-1", "postgres-2")
+    for stack in (pair.shop, pair.crm):
+        assert execute(stack.dsn("--admin"), "SELECT count(*) FROM pg_stat_replication") == [1]
+    host.run("rm", hook)
+
+
+def killed_at(stack: Stack, words: tuple[str, ...], step: str) -> None:
+    with stack.start(*words) as command:
+        assert command.stderr is not None
+        told = []
+        for line in command.stderr:
+            told.append(line)
+            if step in line:
+                command.kill()
+                return
+    pytest.fail("".join(told))
 
 
 def a_host_that_leads_both_is_rebooted(pair: Pair, copy: Stack) -> None:
@@ -244,6 +273,30 @@ def a_host_that_leads_both_dies(pair: Pair, copy: Stack) -> None:
         host.wait_until_up()
         pair.become_whole()
     copy.becomes_whole(120)
+
+
+def a_sentinel_spares_a_shared_host(pair: Pair) -> None:
+    shop, host = pair.shop, pair.lead_from_one_host()
+    used = shop.folder / "switched-off"
+    power = {"state": "echo on", "off": f"touch {used}", "may_stop_everything": True}
+    pair.write(shop, VIRTUAL_IP, power=power)
+
+    def logged(words: str) -> None:
+        asked = ("sentinel", str(shop.file), "--events")
+        wait(lambda: words in " ".join(shop.run(*asked).stdout.split()), deadline=120, what=words)
+
+    with shop.start("sentinel", str(shop.file)) as sentinel:
+        try:
+            logged(f"{shop.leader()} leads")
+            with session_of(shop) as session, session.holds.agents("sentinel"):
+                host.unplug()
+                logged("stays on: that would stop the stack")
+        finally:
+            sentinel.send_signal(signal.SIGINT)
+            sentinel.communicate(timeout=120)
+            host.plug_in()
+    assert not used.exists()
+    pair.become_whole()
 
 
 def one_is_drilled_restored_and_destroyed(pair: Pair) -> None:

@@ -110,7 +110,7 @@ class Members:
 def session_of(stack: Stack) -> Iterator[Session]:
     """The stack as a command sees it."""
     with (
-        patch.dict(os.environ, {"HOME": str(stack.folder / "home")}),
+        patch.dict(os.environ, HOME=stack.environment.get("HOME", str(stack.folder / "home"))),
         open_session(stack.file) as session,
     ):
         yield session
