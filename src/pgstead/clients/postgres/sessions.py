@@ -40,6 +40,13 @@ class SessionStatements(Statements):
         )
         return [SessionSeen(*row) for row in rows]
 
+    def upstream(self) -> tuple[str, str] | None:
+        """The host and the slot from which this standby streams WAL now."""
+        rows = self.rows(
+            "select sender_host, slot_name from pg_stat_wal_receiver where status = 'streaming'"
+        )
+        return (rows[0][0], rows[0][1]) if rows else None
+
     def end_sessions(self, pids: Sequence[int]) -> None:
         """Tell them to end; their open transactions are rolled back."""
         self.rows("select pg_terminate_backend(pid) from unnest(%s::int[]) as pid", list(pids))

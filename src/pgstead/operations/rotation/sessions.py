@@ -10,7 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from pgstead.agent.common.units import counted
@@ -20,6 +20,7 @@ from pgstead.clients.postgres import Login, PostgresClient, RoleSeen, matching
 from pgstead.clients.postgres.sessions import SessionSeen
 from pgstead.clusters.client_impact import Kind, impact_of
 from pgstead.clusters.groups import Previous, those_made
+from pgstead.clusters.pooler.clients import close_clients
 from pgstead.clusters.pooler.provider import consoles_of
 from pgstead.clusters.postgres.content import password_key
 from pgstead.clusters.postgres.provider import (
@@ -33,10 +34,11 @@ from pgstead.clusters.postgres.provider import (
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
 from pgstead.engine.secrets.extraction import blocks
 from pgstead.engine.secrets.rotation import AUTHORITIES, organization
-from pgstead.errors import ClientError, NotReady
+from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.membership import POOLER, SITE_SLOT, Role
 from pgstead.operations.session import Session
 from pgstead.parallel import for_each, together
+from pgstead.spec.settings import is_unreachable
 from pgstead.waiting import wait
 
 KIND = "sessions"
@@ -50,7 +52,8 @@ class Ending:
     """Which sessions of a PostgreSQL end: all of `locked` roles, and others of `renewed` ones.
 
     With an `issuer`, so do those with a client certificate that another organization has signed.
-    A cluster that `follows` has the other site's roles, whatever its own file says.
+    A cluster that `follows` has the other site's roles, whatever its own file says. `peers` are
+    the addresses at which the servers reach each other, by machine.
     """
 
     target: Target
@@ -58,6 +61,7 @@ class Ending:
     renewed: Sequence[Role] = ()
     issuer: str = ""
     follows: bool = False
+    peers: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def address(self) -> str:
@@ -70,25 +74,19 @@ class Ending:
     @property
     def pooled(self) -> list[str]:
         """The roles whose clients the poolers disconnect."""
-        roles = () if self.follows else (*self.locked, *self.renewed)
-        return [role.name for role in roles if not self.target.access.is_own(role)]
+        return [role.name for role in (*(() if self.follows else self.locked), *self.renewed)]
 
     def ends(self, one: SessionSeen) -> bool:
         if one.role is None:
             return any(role.drop for role in self.locked)
         if any(role.name == one.role for role in self.locked):
             return True
-        if self._is_vital(one):
+        # Patroni, the agents and pgBackRest use the socket, which needs a login to the machine.
+        if one.is_local:
             return False
         if one.issuer:
             return bool(self.issuer) and f"/O={self.issuer}/" not in f"{one.issuer}/"
         return any(role.name == one.role for role in self.renewed)
-
-    def _is_vital(self, one: SessionSeen) -> bool:
-        """Patroni and the agents use the socket. Commits would wait for a standby that ends."""
-        members = self.target.scope.members.values() if self.target.scope else ()
-        slots = {SITE_SLOT, *(re.sub("[-.]", "_", member.name.lower()) for member in members)}
-        return one.is_local or one.slot in slots or one.application.startswith("pgBackRest")
 
     def is_in_effect(self, roles: Mapping[str, RoleSeen]) -> bool:
         """Whether a server with these roles refuses the logins whose sessions end."""
@@ -116,6 +114,7 @@ def _endings(session: Session) -> Iterator[tuple[Ending, list[str]]]:
         rotation.has_exposed(AUTHORITIES, one)
         for one in (*trusted, *session.materials.authorities().values())
     )
+    peers = {machine.name: machine.peer_address for machine in session.machines}
     for target in found:
         access = target.access
         keys = {f"{target.address}/{password_key(role.name)}": role for role in access.roles}
@@ -136,21 +135,44 @@ def _endings(session: Session) -> Iterator[tuple[Ending, list[str]]]:
             if not role.is_locked_out and (access.is_own(role) or not follows)
         ]
         issuer = organization(rotation.number) if is_distrusted else ""
-        yield Ending(target, locked, renewed, issuer, follows), list(closed)
+        yield Ending(target, locked, renewed, issuer, follows, peers), list(closed)
 
 
-def _due(ending: Ending, server: PostgresClient) -> list[SessionSeen]:
+def _due(
+    ending: Ending, previous: Previous, machine: str, server: PostgresClient
+) -> list[SessionSeen]:
     if ending.follows:
         roles = server.roles()
         locked = [role for role in ending.locked if _is_shut(role, roles.get(role.name))]
         ending = replace(ending, locked=locked)
-    return list(filter(ending.ends, server.sessions()))
+    found = filter(ending.ends, server.sessions())
+    return [one for one in found if not _feeds_standby(ending, previous, machine, one.slot)]
+
+
+def _feeds_standby(ending: Ending, previous: Previous, machine: str, slot: str) -> bool:
+    """Whether a standby reads that slot of the machine. Commits would wait if its session ended.
+
+    Any client can choose a member's name and slot. But a slot has one reader, so the member's own
+    word decides. A member that does not answer may lack the new password, and the next `up` asks
+    it again. The other site gets that password only after this one.
+    """
+    scope = ending.target.scope
+    if scope is None:
+        return False
+    if slot == SITE_SLOT:
+        return scope.first.other_site is not None
+    for name, member in scope.members.items():
+        if slot == re.sub("[-.]", "_", member.name.lower()):
+            with suppress(ClientError), connected(ending.target, name, previous) as standby:
+                return standby.upstream() == (ending.peers[machine], slot)
+            return True
+    return False
 
 
 def _look(ending: Ending, previous: Previous, machine: str) -> list[SessionSeen]:
     """The plan reports a server that does not answer."""
     with suppress(ClientError), connected(ending.target, machine, previous) as server:
-        return _due(ending, server)
+        return _due(ending, previous, machine, server)
     return []
 
 
@@ -232,7 +254,8 @@ def end(session: Session, shown: Plan, *, for_good: bool) -> tuple[list[str], di
         # An agent must not take a connection that it loses for a failure of the server.
         with session.holds.during("up") if ending.renewed else nullcontext():
             results = list(for_each(end_on, machines).items())
-        results += together(partial(_disconnect, ending), _consoles(session, shown, ending)).items()
+        consoles = _consoles(session, shown, ending)
+        results += for_each(partial(_disconnect, session, ending, consoles), consoles).items()
         errors = [
             f"sessions on {machine} may still be open: {one.message}"
             for machine, one in results
@@ -249,32 +272,43 @@ def end(session: Session, shown: Plan, *, for_good: bool) -> tuple[list[str], di
     return ended, failed
 
 
-def _disconnect(ending: Ending, login: Login) -> int | ClientError:
+def _disconnect(
+    session: Session, ending: Ending, consoles: Mapping[str, Login], name: str
+) -> int | PgsteadError:
+    """PgBouncer, too, checks a login only at its start, and keeps an idle client for ever."""
+    machine, login = next(one for one in session.machines if one.name == name), consoles[name]
     try:
         with pgbouncer.console(login) as console:
-            return console.disconnect(ending.pooled)
-    except ClientError as error:
+            count = console.disconnect(ending.pooled)
+        if is_unreachable(session.stack.platform):
+            return count
+        left = close_clients(session.platform.reach(name), machine, login.port, ending.pooled)
+    except PgsteadError as error:
         return error
+    if left and ending.is_of_rotation:  # a role that may not log in gets no server
+        clients = counted(left, "pooled client")
+        return ClientError(f"cannot disconnect {clients}: stop and start that machine")
+    return count
 
 
-def _end_on(ending: Ending, previous: Previous, machine: str) -> int | ClientError | NotReady:
+def _end_on(ending: Ending, previous: Previous, machine: str) -> int | PgsteadError:
     try:
         with connected(ending.target, machine, previous, CHANGE_SECONDS) as server:
-            return _end(ending, server, machine)
+            return _end(ending, previous, machine, server)
     except (ClientError, NotReady) as error:
         return error
 
 
-def _end(ending: Ending, server: PostgresClient, machine: str) -> int:
+def _end(ending: Ending, previous: Previous, machine: str, server: PostgresClient) -> int:
     """First the server has to refuse those logins, or their clients would just connect again."""
     if ending.issuer:  # Patroni has PostgreSQL read the authorities only in its next loop
         before = server.loaded_at()
         server.reload()
         wait(lambda: server.loaded_at() > before, deadline=SECONDS, what=f"a reload of {machine}")
-    if not ending.follows and (ending.is_of_rotation or _due(ending, server)):
+    if not ending.follows and (ending.is_of_rotation or _due(ending, previous, machine, server)):
         what = f"{machine} to have the changed roles"
         wait(lambda: ending.is_in_effect(server.roles()), deadline=SECONDS, what=what)
-    due = set(_due(ending, server))
+    due = set(_due(ending, previous, machine, server))
     if due:
         server.end_sessions([one.pid for one in due])
         what = f"{counted(len(due), 'session')} on {machine} to end"
