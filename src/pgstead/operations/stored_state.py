@@ -94,6 +94,7 @@ def _put(session: Session, machine: str, repository: str, last: str) -> str:
         raise SpecError(
             f"passwords.{RECOVERY} is shorter than {SHORTEST_PASSPHRASE} characters"
         ).about(f"passwords.{RECOVERY}")
+    session.materials.rotation.check_passphrase(passphrase)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / STATE
         export_state(session.state, file, passphrase=passphrase)

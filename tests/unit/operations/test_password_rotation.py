@@ -11,6 +11,7 @@ import pytest
 
 from pgstead.clusters.resources import passwords
 from pgstead.engine.secrets.rotation import replaces
+from pgstead.errors import StateError
 from support.leavers import follow, recipe
 from support.members import session_of
 from support.stack import Stack, stack_in
@@ -63,6 +64,20 @@ def test_a_given_password_is_named_and_stays(stack: Stack) -> None:
     said = follow(stack, {"rotation": 2})
     assert "role postgres still has its password" in said
     assert f"user root of etcd.{stack.name} still has its password" in said
+
+
+def test_a_given_passphrase_is_named_until_it_is_replaced(stack: Stack) -> None:
+    def giving(passphrase: str, **others: Any) -> str:
+        return follow(stack, {"passwords": {"recovery": {"value": passphrase}}, **others})
+
+    edit(stack, backup={"repository": {"folder": "/mnt/backups"}})
+    giving("known to the one who left")
+    assert "the passphrase is from before" in giving("known to the one who left", rotation=2)
+    assert "the passphrase is from before" not in giving("known only to those who stay")
+    with session_of(stack) as session:
+        session.materials.rotation.check_passphrase("known only to those who stay")
+        with pytest.raises(StateError, match="from before rotation 2, and was replaced"):
+            session.materials.rotation.check_passphrase("known to the one who left")
 
 
 def test_a_listed_role_is_never_taken_for_one_of_pgsteads_own() -> None:

@@ -13,6 +13,7 @@ import secrets
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
+from functools import partial
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
 from pgstead.engine.addresses import Addresses, Allocate
@@ -99,7 +100,7 @@ class StoredMaterials:
         with self._guard:
             if name in self._passwords:
                 self._rows.ask(f"password/{name}")
-                return self._with_overlap(name, self._passwords[name])
+                return self._used(name, self._passwords[name])
             generation = max(generation, self._generations.get(name, 1))
             self._asked_generations[name] = generation
             wanted = {_GENERATION: generation}
@@ -110,10 +111,12 @@ class StoredMaterials:
             if higher := {key: one for key, one in wanted.items() if one > row.get(key, 1)}:
                 row = {**row, **self._new_password(None), **higher}
                 self._rows.keep(f"password/{name}", row)
-            return self._with_overlap(name, str(row["password"]), stored)
+            return self._used(name, str(row["password"]), stored)
 
-    def _with_overlap(self, name: str, password: str, stored: Row | None = None) -> str:
-        """Keep the values that this one replaces, if machines may still have them."""
+    def _used(self, name: str, password: str, stored: Row | None = None) -> str:
+        """Note a passphrase, and keep a password's former values if machines may have them."""
+        if name == RECOVERY:
+            self.rotation.note_passphrase(password, is_chosen=name in self._passwords)
         if name in OVERLAPPING:
             self._rows.ask(f"in-use/{name}")
             before = self._rows.find(f"in-use/{name}") or stored
@@ -304,8 +307,7 @@ class StoredMaterials:
         """
         with self._guard:
             row = self._rows.get(_DIGEST_KEY, lambda: {"key": _to_text(self._random(32))})
-        key = base64.urlsafe_b64decode(row["key"])
-        return hmac.new(key, text.encode(), hashlib.sha256).hexdigest()
+        return _digest(row, text)
 
     def secrets(self) -> set[str]:
         """All secret values, to remove them from output; keys also line by line."""
@@ -398,6 +400,17 @@ class StoredMaterials:
 
     def _new_password(self, given: str | None) -> Row:
         return {"password": given or _to_text(self._random(PASSWORD_BYTES))}
+
+
+def check_passphrase(store: MaterialStore, passphrase: str) -> None:
+    """`Rotation.check_passphrase`, for a state whose stack was not built yet."""
+    rows = Rows(store)
+    if key := rows.find(_DIGEST_KEY):
+        Rotation(rows, 1, partial(_digest, key)).check_passphrase(passphrase)
+
+
+def _digest(key: Row, text: str) -> str:
+    return hmac.new(base64.urlsafe_b64decode(key["key"]), text.encode(), hashlib.sha256).hexdigest()
 
 
 def passwords_in(row: Row) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 
 from pgstead.engine.secrets.rows import Rows
+from pgstead.errors import StateError
 
 METRICS, SSH_KEYS = "metrics", "ssh-keys"
 OVERLAPPING = (METRICS, SSH_KEYS)
@@ -24,6 +25,8 @@ _OF_THE_STACK = (
 )
 _OF_A_MODULE = ("operator", "pooler", "postgres")
 _ROW = "rotation"
+_CHOSEN = "remembered/chosen-passphrase"
+"""The digest of the passphrase that the stack file gave last. The state does not hold that one."""
 
 
 def replaces(password: str) -> bool:
@@ -49,12 +52,15 @@ class Rotation:
     def __init__(self, rows: Rows, wanted: int, digest: Callable[[str], str]) -> None:
         self._rows, self._digest, self.wanted = rows, digest, wanted
         rows.ask(_ROW)
+        rows.ask(_CHOSEN)
         stored = (rows.find(_ROW) or {}).get("number", 1)
         self.number: int = max(wanted, stored)
         if wanted > stored:
             exposed = self._exposed()
             for key, secret in self._in_use():
                 exposed[key] = [*exposed.get(key, ()), digest(secret.strip())]
+            if chosen := rows.find(_CHOSEN):
+                exposed[PASSPHRASE] = [*exposed.get(PASSPHRASE, ()), chosen["value"]]
             rows.keep(_ROW, {"number": wanted, "exposed": exposed})
 
     def _in_use(self) -> Iterator[tuple[str, str]]:
@@ -77,6 +83,30 @@ class Rotation:
         """Whether this is a secret that was in use under that key before the rotation."""
         known = self._exposed().get(key)
         return known is not None and self._digest(secret.strip()) in known
+
+    def note_passphrase(self, passphrase: str, *, is_chosen: bool) -> None:
+        """Record which one is in use, so that the next rotation counts it as exposed."""
+        if self._is_withdrawn(passphrase):
+            return
+        if is_chosen:
+            self._rows.keep(_CHOSEN, {"value": self._digest(passphrase.strip())})
+        else:
+            self._rows.drop(_CHOSEN)
+
+    def check_passphrase(self, passphrase: str) -> None:
+        """Raise `StateError` if a state encrypted with it would be open to whoever has left."""
+        if self._is_withdrawn(passphrase):
+            raise StateError(
+                f"the passphrase is one from before rotation {self.number}, and was replaced:"
+                " whoever knows it could read the new secrets",
+                hint="give the current one as `passwords.recovery.value`; the variable or file"
+                " that it names may be out of date",
+            )
+
+    def _is_withdrawn(self, passphrase: str) -> bool:
+        chosen = self._rows.find(_CHOSEN)
+        is_another = chosen is not None and chosen["value"] != self._digest(passphrase.strip())
+        return is_another and self.has_exposed(PASSPHRASE, passphrase)
 
     def close(self, keys: Collection[str]) -> None:
         """Record that the exposed secrets of these keys are of no use any more; saved at once."""

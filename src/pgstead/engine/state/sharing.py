@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from pgstead.deadline import is_set, within
-from pgstead.engine.secrets.materials import RECOVERY
+from pgstead.engine.secrets.materials import RECOVERY, check_passphrase
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state import keepers as keeping
 from pgstead.engine.state.copies import Copy, Label, Serial, Version, new_lineage, seal
@@ -263,6 +263,9 @@ class Sharing:
         if not self.replaces:
             self._pull()
         self._check_quorum()
+        materials = self._materials()
+        if materials and (passphrase := self.chosen or passphrase_in(materials)):
+            check_passphrase(Vault(self.state), passphrase)  # each write encrypts with it
         alive = answered(self._answers)
         label = self.keepers.label()
         versions = filter(None, (self._version, label.version if label else None))
