@@ -113,7 +113,7 @@ def _headline(done: Up) -> str:
     words = [f"{done.name} is up: {count} resource{'s' if count > 1 else ''} changed"]
     if done.first_write_seconds is not None:
         words.append(f"first write after {done.first_write_seconds:.1f} s")
-    if done.ready_seconds is not None:
+    if done.ready_seconds is not None and not done.left_out:
         words.append(f"all members healthy after {done.ready_seconds:.1f} s")
     return ", ".join(words)
 
