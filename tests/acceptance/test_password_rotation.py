@@ -1,6 +1,5 @@
 """The manual's recipe for somebody who leaves, with everybody who stays at work."""
 
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -13,14 +12,24 @@ from psycopg.conninfo import make_conninfo
 
 from pgstead.drills.table import TABLE, Table
 from support import debian
-from support.leavers import ask, assert_ended, follow, recipe, repeating, scrape
+from support.leavers import (
+    ask,
+    assert_ended,
+    follow,
+    login,
+    own_logins,
+    prometheus_copies,
+    recipe,
+    repeating,
+    scrape,
+    subscribe_with,
+    with_copied_authority,
+)
 from support.members import eventually, members
 from support.stack import SMALL, Stack, stack_in
-from support.subscriber import Subscriber, subscribing
+from support.subscriber import subscribing
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(1200)]
-
-OWN = ("postgres", "replicator", "rewind", "pgbouncer")
 
 
 @pytest.fixture
@@ -52,46 +61,11 @@ def stack(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stack]:
         yield made
 
 
-def login(stack: Stack, role: str, *options: str) -> str:
-    return stack.dsn(f"--role={role}", "--database=app", "--with-password", *options)
-
-
 def by_certificate(stack: Stack, folder: str) -> str:
     """It trusts the current authorities, so that only the server can refuse."""
     issued = stack.json("certificate", "--role=writer", f"--output={folder}")
     ca = stack.folder / ".pgstead" / stack.name / "ca.crt"
     return make_conninfo(issued["uri"], dbname="app", sslrootcert=str(ca))
-
-
-def with_copied_authority(stack: Stack, dsn: str, name: str) -> str:
-    """As on another computer, where `up` renews no file."""
-    shutil.copy(stack.folder / ".pgstead" / stack.name / "ca.crt", stack.folder / name)
-    return make_conninfo(dsn, sslrootcert=str(stack.folder / name))
-
-
-def prometheus_copies(job: dict[str, Any]) -> tuple[str, str, str]:
-    files = (job["basic_auth"]["password_file"], job["tls_config"]["ca_file"])
-    password, ca = (Path(one).read_text() for one in files)
-    return job["static_configs"][0]["targets"][0], password, ca
-
-
-def subscribe_with(subscriber: Subscriber, dsn: str) -> None:
-    connection = Subscriber(subscriber.server, dsn).connection
-    subscriber.server.sql(f"ALTER SUBSCRIPTION warehouse CONNECTION {connection}")
-
-
-def own_logins(stack: Stack) -> Iterator[str]:
-    for member in members(stack).postgres.values():
-        for role in (one for one in member.access.roles if one.name in OWN):
-            more = {"replication": "true"} if role.name == "replicator" else {}
-            yield make_conninfo(
-                host=member.address,
-                user=role.name,
-                password=role.password,
-                dbname="postgres",
-                sslmode="require",
-                **more,
-            )
 
 
 def test_the_leaver_is_cut_off_and_nobody_else(stack: Stack) -> None:  # noqa: C901, PLR0915 - one story

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import select
+import shutil
 import ssl
 import threading
 import urllib.error
@@ -19,12 +20,16 @@ from typing import Any
 import psycopg
 import pytest
 import yaml
+from psycopg.conninfo import make_conninfo
 
 from pgstead.waiting import wait
+from support.members import members
 from support.stack import Stack
 from support.stack_edits import edit
+from support.subscriber import Subscriber
 
 PAGE = Path(__file__).parents[2] / "docs/security.md"
+OWN = ("postgres", "replicator", "rewind", "pgbouncer")
 
 
 def recipe() -> list[dict[str, Any]]:
@@ -45,6 +50,41 @@ def follow(stack: Stack, step: dict[str, Any]) -> str:
     return " ".join((done.stderr + done.stdout).split())
 
 
+def login(stack: Stack, role: str, *options: str) -> str:
+    return stack.dsn(f"--role={role}", "--database=app", "--with-password", *options)
+
+
+def with_copied_authority(stack: Stack, dsn: str, name: str) -> str:
+    """As on another computer, where `up` renews no file."""
+    shutil.copy(stack.folder / ".pgstead" / stack.name / "ca.crt", stack.folder / name)
+    return make_conninfo(dsn, sslrootcert=str(stack.folder / name))
+
+
+def prometheus_copies(job: dict[str, Any]) -> tuple[str, str, str]:
+    files = (job["basic_auth"]["password_file"], job["tls_config"]["ca_file"])
+    password, ca = (Path(one).read_text() for one in files)
+    return job["static_configs"][0]["targets"][0], password, ca
+
+
+def subscribe_with(subscriber: Subscriber, dsn: str) -> None:
+    connection = Subscriber(subscriber.server, dsn).connection
+    subscriber.server.sql(f"ALTER SUBSCRIPTION warehouse CONNECTION {connection}")
+
+
+def own_logins(stack: Stack) -> Iterator[str]:
+    for member in members(stack).postgres.values():
+        for role in (one for one in member.access.roles if one.name in OWN):
+            more = {"replication": "true"} if role.name == "replicator" else {}
+            yield make_conninfo(
+                host=member.address,
+                user=role.name,
+                password=role.password,
+                dbname="postgres",
+                sslmode="require",
+                **more,
+            )
+
+
 def ask(dsn: str, statement: str = "select current_user::text") -> Any:
     with psycopg.connect(dsn, autocommit=True, connect_timeout=60) as connection:
         cursor = connection.execute(statement.encode())
@@ -57,7 +97,7 @@ def assert_ended(session: psycopg.Connection[Any]) -> None:
 
 
 def assert_unanswered(session: psycopg.Connection[Any]) -> None:
-    """For a client of PgBouncer 1.18, which cannot disconnect it, and lets it wait."""
+    """For a client of PgBouncer 1.18, which only root can disconnect; else it waits."""
     connection = session.pgconn
     with suppress(psycopg.Error):
         connection.send_query(b"select 'answered'")
