@@ -194,6 +194,10 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
         assert f"`pgstead etcd restore {file}` finishes it" in etcd
         assert f"`pgstead restore {file}` finishes it" in postgres
         assert f"`pgstead restore {file}` tries again" in data
+    file.write_text(f"{STACK}staging: {{of: shop}}\n")
+    with open_session(file) as session:
+        again = "`pgstead restore /srv/shop/stack.yaml --latest --as told --refresh`"
+        assert [again in one for one in module.status(session).problems] == [False, True, True]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pgstead import deadline
 from pgstead.agent.health.checks import shown_name
@@ -40,7 +40,7 @@ from pgstead.membership import LoadBalancer, StandaloneServer
 from pgstead.operations import agents
 from pgstead.operations.journal import Unreadable
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
-from pgstead.operations.session import Session, state_is_silent
+from pgstead.operations.session import RESTORE, Session, state_is_silent
 from pgstead.operations.status import sentinel_events
 from pgstead.operations.status.earlier_file import for_earlier_file
 from pgstead.operations.status.facts import with_insides, writes_are_waiting
@@ -57,6 +57,9 @@ from pgstead.operations.status.survey import (
 )
 from pgstead.platforms.base import HasHosts, Platform
 from pgstead.spec.backup import limits_by_repository
+
+if TYPE_CHECKING:
+    from pgstead.operations.backups.restore_plan import Restoring
 
 _OUTDATED_SECONDS = 5.0
 SHOWN_EVENTS = 5
@@ -383,16 +386,30 @@ def _state_problems(session: Session) -> Iterable[Finding]:
     if session.journal.has_damage and session.is_idle:
         hint = f"`pgstead up {session.file}` repairs it"
         yield Finding("a killed drill left something broken", "drill", hint)
-    for refused in session.journal.unfinished.values():
-        if isinstance(refused, Unreadable) or session.is_idle:
+    for command, refused in session.journal.unfinished.items():
+        if isinstance(refused, Unreadable):
             yield Finding(refused.message, "unfinished", refused.hint or "")
+        elif session.is_idle:
+            begun = session.journal.restoring.load() if command == RESTORE else None
+            hint = _staging_hint(session, begun) or refused.hint or ""
+            yield Finding(refused.message, "unfinished", hint)
     is_told = session.journal.restoring.exists() and not session.journal.closed
     if session.journal.filling.exists() and session.is_idle and not is_told:
         words = f"{session.stack.name} does not have all of its data from the backups yet"
+        hint = f"`pgstead restore {session.file}` tries again; --latest or --to changes its target"
         if closed := session.journal.closed:
             words += f", so applications cannot log in to {', '.join(sorted(closed))}"
-        hint = f"`pgstead restore {session.file}` tries again; --latest or --to changes its target"
+            hint = _staging_hint(session, *session.journal.filling.load() or ()) or hint
         yield Finding(words, "unfinished", hint)
+
+
+def _staging_hint(session: Session, *plans: Restoring | None) -> str | None:
+    """A staging copy is restored with the original's file, as the error of a failed mask says."""
+    file = next((plan.origin[0] for plan in plans if plan and plan.origin), None)
+    if session.stack.staging is None or file is None:
+        return None
+    command = f"pgstead restore {file} --latest --as {session.stack.name} --refresh"
+    return f"run the same command again, such as `{command}`"
 
 
 def _settings_problems(
