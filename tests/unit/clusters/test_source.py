@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.patroni import first_copy
 from pgstead.agent.patroni.first_copy import drop_configuration, rewind_to_any_site
 from pgstead.clients import scram
 from pgstead.clients.postgres import AccessLine, RoleSeen
@@ -112,6 +113,18 @@ def test_a_bad_url_is_explained_without_its_password(url: str, words: str) -> No
     with pytest.raises(ValueError, match=words) as caught:
         parse_url(url)
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(("port", "has_slot"), [(5432, True), (5442, False)])
+def test_a_standby_leader_on_the_host_of_the_source_is_copied_without_its_slot(
+    port: int, has_slot: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ran: list[str] = []
+    words = ["--programs=/bin", "--source=db1", "--port=5432", "--slot=s", "--datadir=/data"]
+    monkeypatch.setattr("sys.argv", ["copy", *words, f"--connstring=host=db1 port={port} user=r"])
+    monkeypatch.setattr(first_copy, "run_attached", lambda command: ran.extend(command) or 1)
+    first_copy.copy()
+    assert ("--slot=s" in ran) == has_slot
 
 
 def test_the_first_copy_drops_the_configuration_and_follows_no_link(tmp_path: Path) -> None:

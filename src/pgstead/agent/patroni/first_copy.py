@@ -45,14 +45,15 @@ def rewind_to_any_site(command: list[str]) -> int:
 def copy() -> int:
     """Patroni passes the password in a file, and removes the folder after a failure."""
     parser = argparse.ArgumentParser()
-    for name in ("programs", "source", "slot", "datadir", "connstring"):
+    for name in ("programs", "source", "port", "slot", "datadir", "connstring"):
         parser.add_argument(f"--{name}", required=True)
     given, _ = parser.parse_known_args()
     command = [f"{given.programs}/pg_basebackup", "--no-password", "--checkpoint=fast"]
     command.append("--status-interval=1")  # within the source's wal_sender_timeout
     command += [f"--pgdata={given.datadir}", f"--dbname={given.connstring}"]
     # The other members copy the standby leader with this method, too, and that has no such slot.
-    if f"host={given.source}" in given.connstring.split():
+    # It may run on the source's host.
+    if {f"host={given.source}", f"port={given.port}"} <= set(given.connstring.split()):
         command.append(f"--slot={given.slot}")
     code = run_attached(command)
     if code == 0:

@@ -407,7 +407,7 @@ def _first_copy_command(context: Context) -> str | None:
     if other is None or FIRST_COPY not in other.copy_methods:
         return None
     program = (python(context.facts), "-IS", path(f"{SCRIPTS}/{FIRST_COPY}.py"))
-    source = (f"--source={','.join(other.hosts)}", f"--slot={other.slot}")
+    source = (f"--source={','.join(other.hosts)}", f"--port={other.port}", f"--slot={other.slot}")
     return shlex.join((*program, "--programs", directory_of("postgresql"), *source))
 
 
