@@ -117,14 +117,14 @@ def test_a_bad_url_is_explained_without_its_password(url: str, words: str) -> No
 
 @pytest.mark.parametrize(("port", "has_slot"), [(5432, True), (5442, False)])
 def test_a_standby_leader_on_the_host_of_the_source_is_copied_without_its_slot(
-    port: int, has_slot: bool, monkeypatch: pytest.MonkeyPatch
+    port: int, monkeypatch: pytest.MonkeyPatch, *, has_slot: bool
 ) -> None:
-    ran: list[str] = []
+    ran: list[list[str]] = []
     words = ["--programs=/bin", "--source=db1", "--port=5432", "--slot=s", "--datadir=/data"]
     monkeypatch.setattr("sys.argv", ["copy", *words, f"--connstring=host=db1 port={port} user=r"])
-    monkeypatch.setattr(first_copy, "run_attached", lambda command: ran.extend(command) or 1)
+    monkeypatch.setattr(first_copy, "run_attached", ran.append)
     first_copy.copy()
-    assert ("--slot=s" in ran) == has_slot
+    assert ("--slot=s" in ran[0]) == has_slot
 
 
 def test_the_first_copy_drops_the_configuration_and_follows_no_link(tmp_path: Path) -> None:

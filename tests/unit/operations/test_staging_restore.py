@@ -148,3 +148,9 @@ def test_a_host_keeps_room_and_memory_for_its_other_servers() -> None:
         check_room("db3", host | {"free": 12 << 30}, plans)
     with pytest.raises(Refused, match="of available memory"):
         check_room("db3", host | {"memory": 500 << 20}, plans)
+
+
+def test_a_disk_that_the_new_machines_would_leave_too_small_is_refused_first() -> None:
+    plans = [Restoring("shop", "", "", 0.0, 30 << 20, "", None, None, "", wal=208 << 20)]
+    with pytest.raises(Refused, match="must stay free"):
+        check_room("db3", {"disk": 1200 << 20, "free": 1200 << 20, "memory": 1 << 30}, plans)

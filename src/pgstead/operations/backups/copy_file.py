@@ -56,6 +56,9 @@ _NOT_IN_STAGING = {
 
 _HOST_SECONDS = 180.0
 
+_EMPTY_STACK = 384 << 20
+"""Disk space for etcd's log, an empty PostgreSQL, and the margins of the machine's own check."""
+
 
 @dataclass(frozen=True)
 class StagingRequest:
@@ -234,7 +237,7 @@ def _fit_to_hosts(
     plans: Sequence[Restoring],
     say: Callable[[str], None],
 ) -> None:
-    """Give it free ports, and little memory beside the original. It can reset no host."""
+    """Give it free ports, and little memory beside another stack. It can reset no host."""
     platform = _below(tree, "platform")
     for key in ("power", "port_offset"):
         platform.pop(key, None)
@@ -246,6 +249,7 @@ def _fit_to_hosts(
             check_room(host, report, plans)
         offset = free_offset(copy.platform.deployment, copy.machines)
         is_beside = any(one.address in original.platform.addresses for one in copy.machines)
+        is_beside = is_beside or any(map(copy.platform.stacks_beside, reports))
     if offset is None:
         raise Refused(f"no ports are free for {file.stem} on {', '.join(reports)}")
     if offset:
@@ -315,7 +319,9 @@ def ask_hosts(
 
 def check_room(host: str, report: Mapping[str, Any], plans: Sequence[Restoring]) -> None:
     """The machine checks its disks again, by the backup's manifest, before it copies anything."""
-    data = sum(planned.size * 11 // 10 + min(planned.wal, 1 << 30) for planned in plans)
+    data = _EMPTY_STACK + sum(
+        planned.size * 11 // 10 + min(planned.wal, 1 << 30) for planned in plans
+    )
     reserve = min(report["disk"] // 10, HEADROOM) + 2 * STAGING_WAL
     if data + reserve > report["free"]:
         raise Refused(
