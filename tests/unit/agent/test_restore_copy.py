@@ -13,10 +13,19 @@ from pathlib import Path
 
 import pytest
 
+from pgstead.agent.backups import disks
 from pgstead.agent.backups.confinement import confine
-from pgstead.agent.backups.copies import Copy, parse_manifest
+from pgstead.agent.backups.copies import (
+    DATA_KEY,
+    Copy,
+    Manifest,
+    check_room_beside,
+    expected_sizes,
+    parse_manifest,
+)
 from pgstead.agent.backups.disks import aside, check_free_space, free_bytes, server_files
 from pgstead.agent.backups.recovery import available_memory
+from pgstead.agent.backups.replacement import STAGING_WAL, RestoreJournal, take_back
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records
 from pgstead.agent.backups.watch import RESERVE, Watch, reserve_of
@@ -177,6 +186,42 @@ def test_a_check_leaves_room_for_the_wal_of_the_running_server(tmp_path: Path) -
     watch.looked -= 1
     with pytest.raises(Failure, match="is nearly full"):
         watch.look(str, str)
+
+
+def staging_server(folder: Path) -> Server:
+    (folder / "data/pg_wal").mkdir(parents=True)
+    server = Server(f"{folder}/data", "", "", "", "", str(folder), "", "", "", "")
+    return replace(server, max_wal_size=STAGING_WAL)
+
+
+def test_replay_keeps_more_wal_than_a_small_server(tmp_path: Path) -> None:
+    sizes = expected_sizes(staging_server(tmp_path), Manifest("", {}, {DATA_KEY: 0}), 700 << 20)
+    assert sizes["pg_wal"] > 700 << 20
+
+
+def test_wal_files_that_are_deleted_for_a_copy_count_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = staging_server(tmp_path)
+    copy, free = Copy.of(server, ".restoring"), reserve_of(server, str(tmp_path)) - 1000
+    monkeypatch.setattr(disks, "free_bytes", lambda _: free)
+    (tmp_path / "data/pg_wal/segment").write_bytes(bytes(1000))
+    check_room_beside(server, copy, {DATA_KEY: 5000}, {server.data: 6000})
+    with pytest.raises(Failure, match="what must stay free"):
+        check_room_beside(server, copy, {DATA_KEY: 5001}, {server.data: 6000})
+
+
+@pytest.mark.parametrize("staging", [True, False])
+def test_unmasked_data_is_deleted_also_if_it_has_overwritten_the_former(
+    tmp_path: Path, *, staging: bool
+) -> None:
+    server = staging_server(tmp_path)
+    copy = Copy.of(server, ".restoring")
+    Path(copy.data).mkdir(parents=True)
+    RestoreJournal(f"{copy.root}/restore.json", overwritten=True).reach(0)
+    assert not take_back(server, staging=staging)
+    assert Path(copy.data).exists() != staging
+    assert not take_back(server, staging=staging), "it still knows that the former data is gone"
 
 
 def test_a_copy_gets_no_more_memory_than_any_of_its_cgroups_has_left(tmp_path: Path) -> None:

@@ -140,7 +140,7 @@ def expected_sizes(
     sizes = {key: min(size, held.get(key, 0) + wal) for key, size in sizes.items()}
     sizes = {key: size + size // 10 for key, size in sizes.items()}
     sizes[DATA_KEY] += RESERVE
-    return {**sizes, PG_WAL: min(wal, server.max_wal_size or _REPLAYED_WAL) + RESERVE}
+    return {**sizes, PG_WAL: min(wal, max(server.max_wal_size, _REPLAYED_WAL)) + RESERVE}
 
 
 @dataclass
@@ -365,15 +365,19 @@ def check_room_beside(
     server: Server, copy: Copy, sizes: Mapping[str, int], freed: Mapping[str, int] | None = None
 ) -> None:
     """Raise `Failure` unless the copy fits, and for a check also the reserve of each disk."""
-    copy.check_room(sizes, freed)
-    if server.max_wal_size:
-        folders = {disk_of(folder): folder for folder in map(copy.folder, sizes)}.values()
-        reserves = {f"{folder}/reserve": -reserve_of(server, folder) for folder in folders}
-        try:
-            copy.check_room(sizes, {**reserves, **(freed or {})})
-        except Failure as error:
-            words = f"with what must stay free for the running server, {error.message}"
-            raise Failure(words, kind=error.kind) from None
+    if not server.max_wal_size:
+        copy.check_room(sizes, freed)
+        return
+    folders = {disk_of(folder): folder for folder in map(copy.folder, sizes)}.values()
+    reserves = {f"{folder}/reserve": -reserve_of(server, folder) for folder in folders}
+    if freed:  # the reserve counts on the server's WAL files, which are then gone too
+        wal = f"{server.data}/{PG_WAL}"
+        reserves[f"{wal}/reserve"] = -min(bytes_in(wal), server.max_wal_size)
+    try:
+        copy.check_room(sizes, {**reserves, **(freed or {})})
+    except Failure as error:
+        words = f"with what must stay free for the running server, {error.message}"
+        raise Failure(words, kind=error.kind) from None
 
 
 @contextmanager

@@ -229,11 +229,19 @@ def replace_data(server: Server, **wanted: Any) -> None:
         remove_path(f"{server.data}/postmaster.opts")
 
 
-def take_back(server: Server, *, keep: str = "") -> bool:
-    """Undo a restore, and remove its copy. Whether the server has its former files."""
+def take_back(server: Server, *, keep: str = "", staging: bool = False) -> bool:
+    """Undo a restore, and remove its copy. Whether the server has its former files.
+
+    Without them, the copy stays for the next attempt, unless it is for `staging` and not masked.
+    """
     with alone(server, "restoring"):
         copy, journal = _stored_restore(server)
         if journal.overwritten:
+            if staging and journal.phase < _RECOVERED:
+                journal.reach(_BEGUN)
+                stop_leftover(copy.data)
+                for folder in (copy.data, f"{copy.root}/tablespaces", *copy.elsewhere.values()):
+                    remove_path(folder)
             return False
         _unswap(server, journal, keep)
         copy.remove()

@@ -79,7 +79,8 @@ class Watch:
         runs = self.server.max_wal_size or os.path.exists(f"{self.server.data}/postmaster.pid")
         for folder in self.folders if runs else ():
             if free_bytes(folder) < reserve_of(self.server, folder):
-                raise Failure(f"the disk of {folder} is nearly full", kind="no room")
+                words = f"the disk of {folder} is nearly full"
+                raise Failure(words, hint="free disk space", kind="no room")
 
     def run(
         self,

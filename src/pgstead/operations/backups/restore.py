@@ -634,8 +634,9 @@ def _undo_on_failure(run: _Run) -> Iterator[None]:
 
 def _put_back_old_data(run: _Run) -> bool:
     """Remove the restored copy; returns whether the machine has its former data again."""
-    machine, keep = run.planned.machine, _kept_suffix(run.planned)
-    is_back = bool(calls.follow(run.session, machine, "back", what="the copy to go", keep=keep))
+    machine, staging = run.planned.machine, run.session.stack.staging is not None
+    back = partial(calls.follow, run.session, machine, "back", what="the copy to go")
+    is_back = bool(back(keep=_kept_suffix(run.planned), staging=staging))
     point_to(run.session, machine, Source(), None, "")
     return is_back
 
