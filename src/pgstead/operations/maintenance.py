@@ -90,10 +90,11 @@ class Resting:
 class Reboot:
     """`work` gives the steps before it, for the host's address, once the machines have stopped.
 
-    Where others can lead, no member does whose address is among the `spared`.
+    A repeated command does that work again, and so the reboot too. Where others can lead, no member
+    does whose address is among the `spared`.
     """
 
-    work: Callable[[str], Steps] = lambda _address: iter(())
+    work: Callable[[str], Steps] | None = None
     spared: tuple[str, ...] = ()
 
 
@@ -172,9 +173,10 @@ def rest(
         _run(session, name, steps, say=said, tell=tell, again=again, what=what)
 
     def rebooting(reboot: Reboot) -> Steps:
-        yield from reboot.work(_address(first, host))
+        if reboot.work:
+            yield from reboot.work(_address(first, host))
         confirm = partial(refuse_strangers, sessions, others, [host], _EFFECT)
-        yield from _reboot(first, _on(first, host)[0], host, confirm)
+        yield from _reboot(first, host, confirm, only_once=not reboot.work)
 
     with ExitStack() as draining:
         for (session, name), plan in zip(more, theirs, strict=True):
@@ -483,15 +485,16 @@ def _tell_agents(session: Session) -> None:
     note_maintenance(session, list(session.resting))
 
 
-def _reboot(session: Session, platform: HasHosts, host: str, confirm: Callable[[], None]) -> Steps:
-    """The boot that ends is noted: a repeated command does not reboot the host once more.
+def _reboot(session: Session, host: str, confirm: Callable[[], None], *, only_once: bool) -> Steps:
+    """The boot that ends is noted, so that a repeated command can reboot the host `only_once`.
 
     `confirm` may refuse at the last moment.
     """
+    platform = _on(session, host)[0]
 
     def reboot() -> None:
         noted = session.state.maintenance()
-        before = noted[host].get("boot")
+        before = noted[host].get("boot") if only_once else None
         try:
             now = platform.boot_of(host)
         except PlatformError:
