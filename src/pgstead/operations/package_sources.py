@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from pgstead.agent.common.units import some
@@ -36,6 +36,8 @@ _ADD_SOURCE = (
 )
 _MIRROR = ("platform", "postgresql_mirror")
 
+_Warn = Callable[[str], None]
+
 
 @dataclass(frozen=True, slots=True)
 class _Problem:
@@ -65,12 +67,12 @@ def check_packages(session: Session, plan: Plan) -> None:
             asked.append(machine)
         elif change.action is Action.CREATE:
             problems[machine.name] = list(_of_image(session, change.resource.body, plan))
-    _refuse(session, {**problems, **_ask(session, asked)})
+    _refuse(session, {**problems, **_ask(session, asked, session.warn)})
 
 
-def check_machines(session: Session, machines: Iterable[Machine]) -> None:
+def check_machines(session: Session, machines: Iterable[Machine], warn: _Warn) -> None:
     """Raise `MissingSoftware` if one of those running machines cannot get its packages."""
-    _refuse(session, _ask(session, machines))
+    _refuse(session, _ask(session, machines, warn))
 
 
 def _refuse(session: Session, problems: Mapping[str, list[_Problem]]) -> None:
@@ -99,14 +101,14 @@ def _server(session: Session, machine: Machine) -> ServerSettings | None:
     return next((one for one in servers if one.major and not one.image), None)
 
 
-def _ask(session: Session, machines: Iterable[Machine]) -> dict[str, list[_Problem]]:
+def _ask(session: Session, machines: Iterable[Machine], warn: _Warn) -> dict[str, list[_Problem]]:
     if session.facts.shares_kernel:
         return {}
     installing = {one.name: one for one in machines if one.guest.install}
-    return together(lambda machine: list(_problems(session, machine)), installing)
+    return together(lambda machine: list(_problems(session, machine, warn)), installing)
 
 
-def _problems(session: Session, machine: Machine) -> Iterator[_Problem]:
+def _problems(session: Session, machine: Machine, warn: _Warn) -> Iterator[_Problem]:
     label, server = _label(session, machine.name), _server(session, machine)
     try:
         outcome = _outcome(session, machine, server)
@@ -118,20 +120,18 @@ def _problems(session: Session, machine: Machine) -> Iterator[_Problem]:
             yield _Problem(_MIRROR, f"cannot use it: {outcome.failure}", hint)
             return
     if outcome.failure:
-        session.warn(f"{label}: could not check its package sources: {outcome.failure}")
+        warn(f"{label}: could not check its package sources: {outcome.failure}")
+    others = _stacks_beside(session, machine) if outcome.changed or outcome.running else ""
     if outcome.changed:
-        session.warn(
-            f"{label}: its new packages need another version of {some(outcome.changed)};"
+        shared = f", which {others} will get too" if others else ""
+        warn(
+            f"{label}: its new packages need another version of {some(outcome.changed)}{shared};"
             " no service is restarted for that."
         )
     if server is None:
         return
     if outcome.running:
-        platform = session.platform
-        others: tuple[str, ...] = ()
-        if isinstance(platform, HostsPlatform):
-            others = platform.stacks_beside(platform.host_at(machine.address))
-        whose = f", and for {', '.join(others)} on the same host" if others else ""
+        whose = f", and for {others}" if others else ""
         yield _Problem(
             server.place[:-1],
             f"cannot get new packages without an upgrade of {some(outcome.running)}, which runs",
@@ -139,6 +139,15 @@ def _problems(session: Session, machine: Machine) -> Iterator[_Problem]:
             " again; upgrade a server of the host's own with apt.",
         )
     yield from _unknown(session, machine, server, outcome.unknown)
+
+
+def _stacks_beside(session: Session, machine: Machine) -> str:
+    """The other stacks that share its packages, in words; empty if there are none."""
+    platform = session.platform
+    if not isinstance(platform, HostsPlatform):
+        return ""
+    others = platform.stacks_beside(platform.host_at(machine.address))
+    return f"{', '.join(others)} on the same host" if others else ""
 
 
 def _unknown(

@@ -64,7 +64,7 @@ class Checks(Members):
         self.say(f"check whether PostgreSQL {note.new} can take the data")
         self.wanted = self._built(note.new)
         machines = list(map(self.session.machine, self.everyone))
-        check_machines(self.session, machines)
+        check_machines(self.session, machines, self.say)
         if unfit := pgbackrest_release.too_old(self.session, machines):
             self._built(note.old)
             self.send()
