@@ -1,13 +1,16 @@
-"""`up` counts its seconds from the start of the process."""
+"""The headline of `up`, whose seconds count from the start of the process."""
 
 import subprocess
 import sys
 import time
+from dataclasses import replace
+from pathlib import Path
 
 import psutil
 import pytest
 
-from pgstead.cli.up import began
+from pgstead.cli.up import _headline, began
+from pgstead.operations.results import Up
 
 
 def test_the_start_of_the_process_is_known_to_a_fraction_of_a_second() -> None:
@@ -26,3 +29,9 @@ def test_without_the_kernels_answer_it_is_now(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(psutil, "Process", denied)
     before = time.monotonic()
     assert before <= began() <= time.monotonic()
+
+
+def test_members_are_not_called_healthy_while_changes_are_postponed() -> None:
+    done = Up("shop", Path("stack.yaml"), ("machine.etcd-2",), "", ready_seconds=3.0)
+    assert "all members healthy" in _headline(done)
+    assert "healthy" not in _headline(replace(done, left_out={"machine.etcd-1": "db1 is down"}))

@@ -116,3 +116,18 @@ def test_a_switchover_to_a_host_names_its_member(
     with pytest.raises(SpecError, match="db3 is a host") as refused:
         switchover.switchover(file, "db3", accept=lambda *_: True)
     assert "--to postgres-3" in str(refused.value.hint)
+
+
+@pytest.mark.parametrize(("only_once", "expected"), [(True, []), (False, ["confirm", "reboot"])])
+def test_a_host_that_has_booted_since_is_rebooted_again_only_after_more_work(
+    file: Path, monkeypatch: pytest.MonkeyPatch, *, only_once: bool, expected: list[str]
+) -> None:
+    done: list[str] = []
+    give_abilities(monkeypatch, reboot=lambda *_: done.append("reboot"))
+    with open_session(file, command="maintenance") as session:
+        session.state.note_maintenance({"db2": {"since": "today", "boot": "an earlier one"}})
+        steps = maintenance._reboot(
+            session, "db2", lambda: done.append("confirm"), only_once=only_once
+        )
+        next(steps).run()
+    assert done == expected
