@@ -72,7 +72,10 @@ STAGING_WAL = 256 << 20
 """A staging copy may share its disks, so it leaves room as a check does for this max_wal_size."""
 
 _UNSEEN_TIMELINES = 32
-"""Failovers and switchovers that a repository is taken to have missed at most."""
+"""Failovers and switchovers that a repository is taken to have missed at most.
+
+A restore skips that many timelines, so that a lost repository can be used again if it returns.
+"""
 
 # How far a restore is. From _KEEPING on, the server's own folders have changed.
 _BEGUN, _RESTORED, _PAUSED, _RECOVERED, _KEEPING, _FILLING, _PLACED, _CONFIRMED = range(8)
