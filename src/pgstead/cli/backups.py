@@ -353,9 +353,10 @@ def restore(
 
     With --table or --database, the cluster serves throughout, and nothing is overwritten.
 
-    Otherwise PostgreSQL stops meanwhile. What was written after that moment is lost to the cluster,
-    but stays in the archive: a later restore can go back to it. Without a target it finishes a
-    restore that was interrupted.
+    A restore of the cluster itself stops PostgreSQL to put the data in place, or throughout if the
+    disk has no room for both. What was written after that moment is lost to the cluster, but stays
+    in the archive: a later restore can go back to it. Without a target it finishes a restore that
+    was interrupted.
     """
     from pgstead.operations.backups.copy_file import StagingRequest  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415

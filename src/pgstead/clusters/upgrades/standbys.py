@@ -1,7 +1,7 @@
 """Which standbys may copy all data after a major upgrade, instead of linking their own files.
 
-A standby that copies deletes its data first, and its unfinished copy confirms synchronous writes.
-So enough others must have been linked: then a second whole copy exists at every moment.
+A standby that copies deletes its data first. So enough others must have been linked: then a second
+whole copy exists at every moment.
 """
 
 from __future__ import annotations
