@@ -122,7 +122,7 @@ def test_another_major_version_beside_a_stack_of_an_earlier_release(own_folder: 
             own = {"port_offset": 10, "postgresql_mirror": {"url": url, "key": mirror.key}}
             newer = {"members": 1, "version": 18, "package_source": "postgresql"}
             crm.write({**single, "postgres": newer}, platform=platform(lab, "db1") | own)
-            planned = " ".join(crm.json("plan", code=None)["warnings"])
+            planned = " ".join(crm.run("plan", code=None).stderr.split())
             assert f"which {shop.name} on the same host will get too" in planned
             with writing(shop.dsn()) as ledger:
                 crm.up()
