@@ -276,7 +276,7 @@ def _disconnect(
     session: Session, ending: Ending, consoles: Mapping[str, Login], name: str
 ) -> int | PgsteadError:
     """PgBouncer, too, checks a login only at its start, and keeps an idle client for ever."""
-    machine, login = next(one for one in session.machines if one.name == name), consoles[name]
+    machine, login = session.machine(name), consoles[name]
     try:
         with pgbouncer.console(login) as console:
             count = console.disconnect(ending.pooled)
