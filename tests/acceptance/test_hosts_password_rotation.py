@@ -72,11 +72,6 @@ def with_passphrase(stack: Stack, passphrase: str) -> Stack:
     return replace(stack, environment=stack.environment | {PASSPHRASE: passphrase})
 
 
-def patient(dsn: str, **more: str) -> str:
-    """The lab's hosts share two cores, so they stall for longer than a client's usual timeouts."""
-    return make_conninfo(dsn, tcp_user_timeout=0, keepalives=0, **more)
-
-
 @contextmanager
 def receiving_wal(stack: Stack, logins: list[str]) -> Iterator[subprocess.Popen[bytes]]:
     """A receiver with a member's name, on the slot that another standby keeps for that member."""
@@ -105,7 +100,7 @@ def test_the_leaver_is_cut_off_and_backups_go_on(stack: Stack) -> None:  # noqa:
     shutil.copytree(stack.folder, carl.folder)
     (job,) = yaml.safe_load(stack.run("metrics", "--scrape").stdout)["scrape_configs"]
     ways: tuple[tuple[str, ...], ...] = ((), ("--pooled",))
-    carls, apps = ([patient(login(stack, role, *way)) for way in ways] for role in ("carl", "app"))
+    carls, apps = ([login(stack, role, *way) for way in ways] for role in ("carl", "app"))
     own = list(own_logins(stack))
     by_role = {conninfo_to_dict(one)["user"]: one for one in own}
     console = make_conninfo(by_role["pgbouncer"], port=6432, dbname="pgbouncer")
@@ -143,7 +138,7 @@ def test_the_leaver_is_cut_off_and_backups_go_on(stack: Stack) -> None:  # noqa:
         for session in later:
             session.execute("select 1")
 
-        logins = [patient(login(ours, "app-2", *way)) for way in ways]
+        logins = [login(ours, "app-2", *way) for way in ways]
         strings[:] = [with_copied_authority(stack, dsn, "second.crt") for dsn in logins]
         copies.append(prometheus_copies(job))
         application.goes_on()
@@ -151,7 +146,7 @@ def test_the_leaver_is_cut_off_and_backups_go_on(stack: Stack) -> None:  # noqa:
 
         follow(ours, second)
         # With this login, the pooler has a server again for the role's former clients.
-        assert ask(patient(login(ours, "app", "--pooled"))) == "app"
+        assert ask(login(ours, "app", "--pooled")) == "app"
         for session in later:
             assert_ended(session)
         assert ours.up()["left_to_do"] == []
@@ -168,4 +163,4 @@ def test_the_leaver_is_cut_off_and_backups_go_on(stack: Stack) -> None:  # noqa:
     assert ours.plan() == {}
     ours.run("backup")
     ours.run("restore", "--table=notes", "--database=app", "--to-point=before", "--yes")
-    assert ask(patient(ours.dsn()), "table notes") == "from before"
+    assert ask(ours.dsn(), "table notes") == "from before"
