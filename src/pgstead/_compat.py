@@ -26,7 +26,7 @@ from pgstead.clusters.postgres.checks import Answers
 from pgstead.clusters.servers import StackView
 from pgstead.errors import StateError
 from pgstead.modules.backups.pgbackrest import access
-from pgstead.operations.results import MemberStatus
+from pgstead.operations.common.results import MemberStatus
 from pgstead.operations.status.facts import with_insides
 from pgstead.operations.status.members import NO_DISK
 from pgstead.sentinel import service

@@ -26,7 +26,7 @@ from pgstead.clusters.groups import group
 from pgstead.modules.agent.alerts import checks_settings
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.operations.alerting import View, of_conditions
-from pgstead.operations.results import Status
+from pgstead.operations.common.results import Status
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import status
 from pgstead.waiting import latest

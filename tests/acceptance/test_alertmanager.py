@@ -20,8 +20,8 @@ from pgstead.agent.alerts.delivery import Recipient
 from pgstead.agent.alerts.notifier import Teller, request_for_test
 from pgstead.agent.health.finding import Finding
 from pgstead.agent.health.limits import A_DAY
-from pgstead.operations.destroy import destroy
-from pgstead.operations.up import up
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
 from support.alertmanager import PASSWORD, Alertmanager, alertmanager
 from support.asking import ASKING
 from support.prometheus import program

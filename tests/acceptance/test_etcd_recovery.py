@@ -75,7 +75,7 @@ def test_the_newest_member_goes_on_and_nobody_sees_its_stale_keys(own_folder: Pa
             servers.etcd.at(*place).put(key, "yes")
         lose(stack, "etcd-1", "etcd-3", "etcd-5")
 
-        program = partial(killer.at_call, "pgstead.operations.etcd_recovery.delete_stale_keys")
+        program = partial(killer.at_call, "pgstead.operations.etcd.recovery.delete_stale_keys")
         killed = stack.run(*words, code=-signal.SIGKILL, program=program)
         assert "The data of etcd-2 is put aside" in " ".join(killed.stderr.split())
         assert "certificate" in servers.etcd.health(*place).reason

@@ -14,7 +14,7 @@ from pgstead import agent
 from pgstead.agent.files.package_folder import version_of
 from pgstead.membership import API_PORT
 from pgstead.modules.patroni_server.release import TESTED, lock_of, requirement
-from pgstead.operations.agents import GUARD_OFFER
+from pgstead.operations.availability.agents import GUARD_OFFER
 from pgstead.waiting import wait
 from support.agent_steps.alerts import alerts_to
 from support.agent_steps.commands import await_ready

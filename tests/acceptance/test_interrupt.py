@@ -130,7 +130,8 @@ HANGING = """
 import sys
 from pgstead.cli import main
 from pgstead.clients.patroni import ClusterMember, ClusterView
-from pgstead.operations import power, switchover
+from pgstead.operations.lifecycle import power
+from pgstead.operations.availability import switchover
 from pgstead.waiting import wait
 def hang(*_):
     print("ready", file=sys.stderr, flush=True)
@@ -143,7 +144,7 @@ main()
 WAITING = """
 import sys, time
 from pgstead.cli import main
-from pgstead.operations import plan
+from pgstead.operations.planning import plan
 def make(*_, **__):
     print("ready", file=sys.stderr, flush=True)
     for _ in range(6000):  # a signal that comes just before a sleep is handled only after it

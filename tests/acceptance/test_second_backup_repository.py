@@ -12,7 +12,7 @@ import pytest
 
 from pgstead.api.calls import ASKING
 from pgstead.errors import Refused
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
 from pgstead.waiting import wait
 from support.backup_server import USER
 from support.backups import SLOWLY, backed_up, execute, now, refusal

@@ -14,7 +14,7 @@ from pgstead.caches import cache_folder
 from pgstead.clusters.postgres.trial import Settings, try_out
 from pgstead.errors import SpecError
 from pgstead.machine import replace_tokens
-from pgstead.operations import plan
+from pgstead.operations.planning import plan
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local import LocalPlatform
 from pgstead.platforms.local.binaries import Binaries

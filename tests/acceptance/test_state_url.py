@@ -82,7 +82,7 @@ def what_one_user_made_another_one_sees_and_changes(team: Team) -> None:
 
 HOLDS_FOR_LONG = """import time
 from pgstead.cli import main
-from pgstead.operations import up
+from pgstead.operations.lifecycle import up
 up._carried_out = lambda *_: (print("held", flush=True), time.sleep(600))
 main()"""
 

@@ -21,7 +21,7 @@ import libvirt
 from pgstead.engine.resource import Data, Recorded
 from pgstead.errors import PlatformError
 from pgstead.machine import Disk
-from pgstead.operations.init import stack_text
+from pgstead.operations.lifecycle.init import stack_text
 from pgstead.platforms.cloud_init.script import DONE
 from pgstead.platforms.libvirt import LibvirtPlatform, volumes
 from pgstead.spec.libvirt import LibvirtPlatform as Settings

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from pgstead.cli.progress import PlainProgress
 from pgstead.cli.terminal import err
-from pgstead.operations.callbacks import Asking
+from pgstead.operations.common.callbacks import Asking
 
 
 @contextmanager

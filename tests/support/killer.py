@@ -29,8 +29,8 @@ from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
 from pgstead.engine.secrets.materials import StoredMaterials
 from pgstead.engine.state.store import State
-from pgstead.operations import history
 from pgstead.operations.session import Session
+from pgstead.operations.timeline import history
 from pgstead.operations.upgrades import fallback
 from pgstead.operations.upgrades import major as major_upgrade
 from pgstead.platforms.local import LocalPlatform

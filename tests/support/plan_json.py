@@ -4,7 +4,7 @@ from typing import Any
 
 from pgstead.cli import plan_view
 from pgstead.engine.plan import Plan
-from pgstead.operations.plan_report import PlanReport
+from pgstead.operations.planning.plan_report import PlanReport
 
 
 def plan_json(plan: Plan, requests: int | None = None) -> dict[str, Any]:

@@ -31,8 +31,8 @@ UNCHECKED = (
 from unittest.mock import patch
 from pgstead.cli import main
 with (
-    patch("pgstead.operations.plan.check_written"),
-    patch("pgstead.operations.plan.check_by_trial"),
+    patch("pgstead.operations.planning.plan.check_written"),
+    patch("pgstead.operations.planning.plan.check_by_trial"),
 ):
     main()
 """,

@@ -16,7 +16,7 @@ import yaml
 
 import pgstead
 from pgstead import agent
-from pgstead.operations.validate import validate
+from pgstead.operations.planning.validate import validate
 
 STACK = {
     "name": "warm",

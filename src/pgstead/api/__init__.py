@@ -6,13 +6,13 @@ from pgstead.api.several_stacks import overview
 from pgstead.api.stack import Stack, open  # noqa: A004 - as `tarfile.open`
 from pgstead.clusters.backups.catalog import Backups
 from pgstead.drills.result import Drilled
+from pgstead.operations.availability.failover import FailedOver
 from pgstead.operations.backups.restore import Restored
-from pgstead.operations.failover import FailedOver
-from pgstead.operations.history import Timeline
+from pgstead.operations.common.results import Destroyed, MemberStatus, SwitchedOver, Up
 from pgstead.operations.imports.run import Imported
-from pgstead.operations.results import Destroyed, MemberStatus, SwitchedOver, Up
 from pgstead.operations.sites.promote import Promoted
 from pgstead.operations.status.overview import Summary
+from pgstead.operations.timeline.history import Timeline
 from pgstead.operations.undo.result import Undone
 from pgstead.operations.undo.search import Transaction
 from pgstead.operations.upgrades.major import Upgraded

@@ -22,9 +22,9 @@ from pgstead.clusters.client_waits import waiting_for_clients
 from pgstead.computer import allow_open_files
 from pgstead.engine.plan import Change
 from pgstead.errors import Interrupted, PgsteadError, Refused, SpecError
-from pgstead.operations import moments
 from pgstead.operations.backups.restore_elsewhere import Talk
-from pgstead.operations.callbacks import Asking
+from pgstead.operations.common import moments
+from pgstead.operations.common.callbacks import Asking
 from pgstead.redaction import redact, remember_environment
 
 Duration = float | str | timedelta

@@ -12,9 +12,9 @@ from pgstead.cli import plan_view, status_view
 from pgstead.cli.terminal import WIDE
 from pgstead.engine import plan_words
 from pgstead.engine.plan import Action
-from pgstead.operations import results
-from pgstead.operations.plan import SavedPlan
-from pgstead.operations.plan_report import PlanReport
+from pgstead.operations.common import results
+from pgstead.operations.planning.plan import SavedPlan
+from pgstead.operations.planning.plan_report import PlanReport
 from pgstead.redaction import redact
 
 

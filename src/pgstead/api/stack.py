@@ -42,51 +42,37 @@ from pgstead.drills.result import Drilled
 from pgstead.drivers import Driver, target_for
 from pgstead.engine.state.history import ApplyEntry
 from pgstead.errors import NotReady, SpecError
-from pgstead.operations import (
-    alerts,
-    destroy,
-    drill,
-    etcd_defrag,
-    etcd_recovery,
-    failover,
-    history,
-    inspection,
-    logs,
-    maintenance,
-    metrics,
-    output,
-    plan,
-    plan_report,
-    power,
-    rebuild,
-    reindex,
-    switchover,
-    up,
-    validate,
-)
+from pgstead.operations.availability import drill, failover, switchover
+from pgstead.operations.availability.failover import FailedOver
 from pgstead.operations.backups import etcd_restore, restore_elsewhere, restore_request, take
 from pgstead.operations.backups.copy_file import StagingRequest
 from pgstead.operations.backups.preview import previewed
 from pgstead.operations.backups.restore import Restored
 from pgstead.operations.backups.restore_plan import Wanted
 from pgstead.operations.backups.restore_request import RestoreRequest
-from pgstead.operations.connect import certificate, strings
+from pgstead.operations.common.results import Destroyed, SwitchedOver, Up
+from pgstead.operations.connect import certificate, output, strings
 from pgstead.operations.connect.certificate import Issued
-from pgstead.operations.failover import FailedOver
-from pgstead.operations.history import Timeline
+from pgstead.operations.etcd import defrag as etcd_defrag
+from pgstead.operations.etcd import recovery as etcd_recovery
 from pgstead.operations.imports import checks as import_checks
 from pgstead.operations.imports import steps as import_steps
 from pgstead.operations.imports.ends import given_url
 from pgstead.operations.imports.record import Record
 from pgstead.operations.imports.run import Imported
-from pgstead.operations.rebuild import Rebuilt
-from pgstead.operations.results import Destroyed, SwitchedOver, Up
+from pgstead.operations.lifecycle import destroy, power, up
+from pgstead.operations.monitoring import alerts, inspection, logs, metrics
+from pgstead.operations.planning import plan, plan_report, validate
+from pgstead.operations.repairs import maintenance, rebuild, reindex
+from pgstead.operations.repairs.rebuild import Rebuilt
+from pgstead.operations.repairs.shared_hosts import OtherStacks
 from pgstead.operations.session import Session, open_session, running_session
-from pgstead.operations.shared_hosts import OtherStacks
 from pgstead.operations.sites import promote
 from pgstead.operations.sites.promote import Promoted
 from pgstead.operations.state import transfer
 from pgstead.operations.status import status_once_whole
+from pgstead.operations.timeline import history
+from pgstead.operations.timeline.history import Timeline
 from pgstead.operations.undo.result import Undone
 from pgstead.operations.undo.run import bring_back
 from pgstead.operations.undo.run import undo as undo_transaction

@@ -13,7 +13,7 @@ commands = typer.Typer(help="Test a stack's alerts.", no_args_is_help=True)
 @commands.command("test")
 def send_test(file: StackFile = DEFAULT_FILE) -> None:
     """Have a test message sent, from the machine that sends the stack's real alerts."""
-    from pgstead.operations.alerts import tested  # noqa: PLC0415 - start-up time
+    from pgstead.operations.monitoring.alerts import tested  # noqa: PLC0415 - start-up time
     from pgstead.operations.session import open_session  # noqa: PLC0415
 
     with telling(), open_session(file) as session:

@@ -141,7 +141,7 @@ Recreate = Annotated[
 
 
 def _seconds(text: str) -> float:
-    from pgstead.operations.moments import duration  # noqa: PLC0415 - start-up time
+    from pgstead.operations.common.moments import duration  # noqa: PLC0415 - start-up time
 
     try:
         return duration(text)
@@ -235,7 +235,7 @@ def file_and_words(given: list[str] | None, expected: str) -> tuple[Path, list[s
 
 def moment_of(text: str) -> float:
     """Seconds since 1970 for a time; asks which is meant if it is ambiguous."""
-    from pgstead.operations.moments import readings  # noqa: PLC0415 - start-up time
+    from pgstead.operations.common.moments import readings  # noqa: PLC0415 - start-up time
 
     found = readings(text, time.time())
     spellings = [one.isoformat(" ") for one in found]

@@ -582,7 +582,7 @@ def _accept_lost(stored: Mapping[str, Any], *, yes: bool) -> bool:
 def _talk() -> Talk:
     from pgstead.cli.progress import progress  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.restore_elsewhere import Talk  # noqa: PLC0415
-    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
+    from pgstead.operations.common.callbacks import Asking  # noqa: PLC0415
 
     asking = Asking(lambda _: True, watching=lambda: progress(err()), warn=warn)
     return Talk(asking, say, stopping)

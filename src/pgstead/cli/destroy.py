@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from pgstead.engine.plan import Plan
-    from pgstead.operations.results import Deletion, Destroyed
+    from pgstead.operations.common.results import Deletion, Destroyed
 
 
 def destroy(
@@ -41,8 +41,8 @@ def destroy(
     Shows what will be removed, and asks first.
     """
     from pgstead.cli.progress import progress  # noqa: PLC0415 - start-up time
-    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
-    from pgstead.operations.destroy import destroy as run  # noqa: PLC0415
+    from pgstead.operations.common.callbacks import Asking  # noqa: PLC0415
+    from pgstead.operations.lifecycle.destroy import destroy as run  # noqa: PLC0415
 
     announced: list[Deletion] = []
 

@@ -53,7 +53,7 @@ def doctor(
     missing, and exits with 1 if anything is. Kernel settings that hurt on a host are marked with
     `!`, and do not change the exit code. `--for image` checks for `pgstead image build`.
     """
-    from pgstead.operations.doctor import doctor as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.lifecycle.doctor import doctor as run  # noqa: PLC0415 - start-up time
 
     if file is None and purpose is None and stack_files():
         file = find_file()

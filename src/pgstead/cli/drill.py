@@ -78,8 +78,8 @@ def drill(
     was lost or duplicated, the cluster did not recover, or an --assert fails.
     """
     from pgstead.cli import drill_view, signals  # noqa: PLC0415 - start-up time
-    from pgstead.operations.drill import Wanted, faults, seed_for  # noqa: PLC0415
-    from pgstead.operations.drill import drill as run  # noqa: PLC0415
+    from pgstead.operations.availability.drill import Wanted, faults, seed_for  # noqa: PLC0415
+    from pgstead.operations.availability.drill import drill as run  # noqa: PLC0415
 
     if listing:
         here = [file] if file else stack_files()

@@ -16,7 +16,7 @@ from pgstead.drills.asserts import Outcome
 from pgstead.drills.result import Drilled
 from pgstead.drills.series import Series, Spread, by_fault, summarise
 from pgstead.drills.verdict import Verdict
-from pgstead.operations.drill import Listed
+from pgstead.operations.availability.drill import Listed
 
 
 @dataclass

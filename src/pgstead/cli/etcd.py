@@ -14,8 +14,8 @@ from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
     from pgstead.operations.backups.etcd_restore import Restoring
-    from pgstead.operations.etcd_defrag import Defragmented
-    from pgstead.operations.etcd_recovery import Recovery
+    from pgstead.operations.etcd.defrag import Defragmented
+    from pgstead.operations.etcd.recovery import Recovery
 
 commands = typer.Typer(
     help="Defragment a stack's etcd, recover its quorum, or restore a snapshot.",
@@ -30,7 +30,7 @@ def defrag(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     Compacts etcd's history, defragments one member at a time (the leader last, and only while
     all others are healthy), then clears the alarm.
     """
-    from pgstead.operations.etcd_defrag import defrag as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.etcd.defrag import defrag as run  # noqa: PLC0415 - start-up time
 
     with telling():
         done = run(file, say=say, tell=stopping)
@@ -68,7 +68,7 @@ def recover(
     The member with the newest data goes on alone. PostgreSQL gets a leader if that provably loses
     nothing. Then `up` adds the other members again.
     """
-    from pgstead.operations.etcd_recovery import recover as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.etcd.recovery import recover as run  # noqa: PLC0415 - start-up time
 
     def accept(planned: Recovery) -> bool:
         aside = f" The data of {', '.join(planned.others)} is put aside." if planned.others else ""

@@ -12,7 +12,7 @@ from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, tel
 from pgstead.errors import Refused
 
 if TYPE_CHECKING:
-    from pgstead.operations.failover import FailoverPlan
+    from pgstead.operations.availability.failover import FailoverPlan
 
 _ALONE = (
     "It has no standby. With strict replication, its commits wait until one runs: start another"
@@ -43,7 +43,7 @@ def failover(
     It shows where each member's WAL ends and what may be lost, and chooses the standby with most
     WAL. If the archive has more, that is replayed first. For a leader that runs, use switchover.
     """
-    from pgstead.operations.failover import failover as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.availability.failover import failover as run  # noqa: PLC0415 - start-up time
 
     shown: list[FailoverPlan] = []
 

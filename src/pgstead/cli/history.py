@@ -57,8 +57,8 @@ def history(
 
     Without --since, --until or --all, the JSON has only the commands that changed the state.
     """
-    from pgstead.operations import history as operation  # noqa: PLC0415 - start-up time
     from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.timeline import history as operation  # noqa: PLC0415 - start-up time
 
     first = None if since is None else moment_or_age(since)
     last = None if until is None else moment_of(until)

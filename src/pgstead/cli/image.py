@@ -47,7 +47,7 @@ def build(
 
     Packages come from the apt sources of this computer.
     """
-    from pgstead.operations.image import build_image  # noqa: PLC0415 - start-up time
+    from pgstead.operations.lifecycle.image import build_image  # noqa: PLC0415 - start-up time
 
     console, began = err(), time.monotonic()
 

@@ -37,7 +37,7 @@ def init(
 
     For this computer it is ready for `pgstead up`; for the other platforms, check the names in it.
     """
-    from pgstead.operations.init import init as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.lifecycle.init import init as run  # noqa: PLC0415 - start-up time
 
     run(file, platform.value, overwrite=force)
     named = () if file == DEFAULT_FILE else (file,)

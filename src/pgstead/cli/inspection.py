@@ -74,7 +74,7 @@ def load(
     from pgstead.cli.inspection_view import as_json  # noqa: PLC0415
     from pgstead.cli.reading import reading  # noqa: PLC0415
     from pgstead.clusters.inspection.load import span_of  # noqa: PLC0415
-    from pgstead.operations import inspection  # noqa: PLC0415
+    from pgstead.operations.monitoring import inspection  # noqa: PLC0415
 
     moments = {
         "at": None if at is None else moment_or_age(at),
@@ -126,7 +126,7 @@ def activity(
         return
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
     from pgstead.cli.reading import reading  # noqa: PLC0415
-    from pgstead.operations import inspection  # noqa: PLC0415
+    from pgstead.operations.monitoring import inspection  # noqa: PLC0415
 
     with reading(file) as session:
         seen = inspection.activity(
@@ -143,7 +143,7 @@ def _end(
     file: Path, pid: int, machine: str | None, *, terminate: bool, yes: bool, form: Format
 ) -> None:
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
-    from pgstead.operations import inspection  # noqa: PLC0415
+    from pgstead.operations.monitoring import inspection  # noqa: PLC0415
     from pgstead.operations.session import running_session  # noqa: PLC0415
 
     def accept(found: Backend) -> bool:
@@ -190,7 +190,7 @@ def queries(
     """Show which statements cost most, on the leader and the standbys."""
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
     from pgstead.cli.reading import reading  # noqa: PLC0415
-    from pgstead.operations import inspection  # noqa: PLC0415
+    from pgstead.operations.monitoring import inspection  # noqa: PLC0415
 
     with reading(file) as session:
         if seconds is not None and seconds > 0:
@@ -235,7 +235,7 @@ def tables(
     """Show what takes the space, dead rows, the last vacuum, and unused indexes."""
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
     from pgstead.cli.reading import reading  # noqa: PLC0415
-    from pgstead.operations import inspection  # noqa: PLC0415
+    from pgstead.operations.monitoring import inspection  # noqa: PLC0415
 
     with reading(file, seconds) as session:
         seen = inspection.tables(

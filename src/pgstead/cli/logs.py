@@ -48,8 +48,8 @@ def logs(
 
     Logs of several services are merged by time.
     """
-    from pgstead.operations.logs import Wanted, searched  # noqa: PLC0415 - start-up time
-    from pgstead.operations.logs import logs as run  # noqa: PLC0415
+    from pgstead.operations.monitoring.logs import Wanted, searched  # noqa: PLC0415 - start-up time
+    from pgstead.operations.monitoring.logs import logs as run  # noqa: PLC0415
 
     file, (machine, service) = file_and_words(words, "[MACHINE] [SERVICE]")
     begin = None if since is None else moment_or_age(since)

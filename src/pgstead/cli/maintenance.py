@@ -24,7 +24,7 @@ from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
-    from pgstead.operations.maintenance import Resting
+    from pgstead.operations.repairs.maintenance import Resting
 
 
 def maintenance(
@@ -51,8 +51,8 @@ def maintenance(
 
     If other stacks run on the host, name each with --with or --ignore.
     """
-    from pgstead.operations.maintenance import begin, end  # noqa: PLC0415 - start-up time
-    from pgstead.operations.shared_hosts import OtherStacks  # noqa: PLC0415
+    from pgstead.operations.repairs.maintenance import begin, end  # noqa: PLC0415 - start-up time
+    from pgstead.operations.repairs.shared_hosts import OtherStacks  # noqa: PLC0415
 
     others = OtherStacks(files or (), ignored or ())
 

@@ -36,7 +36,7 @@ def metrics(
 
         typer.echo(monitoring.rules() if rules else monitoring.dashboard(), nl=False)
         return
-    from pgstead.operations.metrics import current, scrape_configuration  # noqa: PLC0415 - start-up time
+    from pgstead.operations.monitoring.metrics import current, scrape_configuration  # noqa: PLC0415 - start-up time
     from pgstead.operations.session import open_session  # noqa: PLC0415
 
     with telling(), open_session(find_file(file)) as session:

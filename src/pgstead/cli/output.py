@@ -24,7 +24,7 @@ def output(
 
     A secret output is printed only if you name it, or with --show-secrets.
     """
-    from pgstead.operations.output import output as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.connect.output import output as run  # noqa: PLC0415 - start-up time
 
     file, (name,) = file_and_words(words, "[MODULE.OUTPUT]")
     values = run(file, name, show_secrets=show_secrets)

@@ -34,8 +34,8 @@ def plan(
     This includes drift: whatever was changed without pgstead.
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
-    from pgstead.operations.plan import make, save  # noqa: PLC0415
-    from pgstead.operations.plan_report import as_shown, report  # noqa: PLC0415
+    from pgstead.operations.planning.plan import make, save  # noqa: PLC0415
+    from pgstead.operations.planning.plan_report import as_shown, report  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
 
     with open_session(file) as session:

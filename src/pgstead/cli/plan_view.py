@@ -15,10 +15,10 @@ from pgstead.engine import plan_words
 from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
 from pgstead.engine.resource import Unknown
 from pgstead.modules.tuning.servers import Tuned
-from pgstead.operations.results import Footprint
+from pgstead.operations.common.results import Footprint
 
 if TYPE_CHECKING:
-    from pgstead.operations.plan_report import PlanReport
+    from pgstead.operations.planning.plan_report import PlanReport
 
 SIGNS = {
     Action.CREATE: ("+", "green"),

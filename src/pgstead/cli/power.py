@@ -14,7 +14,7 @@ Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", h
 
 def stop(words: Words = None, *, yes: Yes = False) -> None:
     """Stop one machine, or the whole stack; data is kept."""
-    from pgstead.operations.power import stop as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.lifecycle.power import stop as run  # noqa: PLC0415 - start-up time
 
     def accept(names: tuple[str, ...]) -> bool:
         return confirm(f"Stop {', '.join(names)}?", yes=yes)
@@ -27,7 +27,7 @@ def stop(words: Words = None, *, yes: Yes = False) -> None:
 
 def start(words: Words = None) -> None:
     """Start one machine, or the whole stack."""
-    from pgstead.operations.power import start as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.lifecycle.power import start as run  # noqa: PLC0415 - start-up time
 
     file, (machine,) = file_and_words(words, "[MACHINE]")
     with telling():

@@ -22,8 +22,8 @@ def rebuild(
     For a standby whose data is damaged, or that lags too far behind. If the old data may hold
     transactions that the leader does not have, it is kept next to the new data.
     """
-    from pgstead.operations.rebuild import Rebuilding  # noqa: PLC0415 - start-up time
-    from pgstead.operations.rebuild import rebuild as run  # noqa: PLC0415
+    from pgstead.operations.repairs.rebuild import Rebuilding  # noqa: PLC0415 - start-up time
+    from pgstead.operations.repairs.rebuild import rebuild as run  # noqa: PLC0415
 
     def accept(planned: Rebuilding) -> bool:
         fate = "deleted: the leader has all of it"

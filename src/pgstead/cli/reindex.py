@@ -16,7 +16,7 @@ def reindex(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
 
     `status` names them. They can be used meanwhile, except those of exclusion constraints.
     """
-    from pgstead.operations.reindex import reindex as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.repairs.reindex import reindex as run  # noqa: PLC0415 - start-up time
 
     def accept(count: int) -> bool:
         work = f"Rebuild {counted(count, 'index', 'es')}, one by one, and record"

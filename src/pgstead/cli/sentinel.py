@@ -36,7 +36,7 @@ def sentinel(
     the alerts that no agent sends. Runs until Ctrl-C or SIGTERM. On the local platform, `up` starts
     one for you. You can run several: only one of them acts.
     """
-    from pgstead.operations import sentinel as operation  # noqa: PLC0415 - start-up time
+    from pgstead.operations.availability import sentinel as operation  # noqa: PLC0415 - start-up time
     from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.status import sentinel_events  # noqa: PLC0415
 

@@ -17,7 +17,7 @@ def validate(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None
 
     Each error names the file, the line and the field.
     """
-    from pgstead.operations.validate import validate as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.planning.validate import validate as run  # noqa: PLC0415 - start-up time
 
     checked = run(file)
     warn(checked.warnings)
@@ -60,7 +60,7 @@ def render(
     if the platform does not answer, addresses that only it knows are described in words. Secrets
     are replaced by ***.
     """
-    from pgstead.operations.render import render as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.planning.render import render as run  # noqa: PLC0415 - start-up time
 
     written = run(file, folder, show_secrets=show_secrets)
     warn(written.warnings)

@@ -50,7 +50,7 @@ def passphrase(file: StackFile = DEFAULT_FILE) -> None:
     A colleague and `pgstead restore --from` need it. Keep it where it survives the loss of this
     computer and of all machines.
     """
-    from pgstead.operations.stored_state import passphrase as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.stored_state import passphrase as run  # noqa: PLC0415 - start-up time
 
     typer.echo(run(file))
 

@@ -17,7 +17,7 @@ from pgstead.agent.health.finding import Finding
 from pgstead.agent.health.rules import FAST_FAILOVER
 from pgstead.agent.services.states import ServiceState
 from pgstead.clusters.condition import Condition
-from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
+from pgstead.operations.common.results import STANDBY_LEADER, MemberStatus, Status
 
 SOON = 30
 """Certificates that expire within so many days are shown in yellow."""

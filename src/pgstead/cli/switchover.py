@@ -35,7 +35,7 @@ def switchover(
     No data is lost. Clients of the pooler in transaction mode wait for about a second, or some
     seconds with only one standby. Other clients reconnect once.
     """
-    from pgstead.operations.switchover import switchover as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.availability.switchover import switchover as run  # noqa: PLC0415 - start-up time
 
     def accept(leader: str, candidates: str) -> bool:
         return confirm(f"Switch from {leader} to {candidates}?", yes=yes)

@@ -13,7 +13,7 @@ def timings(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     each fault of `pgstead drill`, the longest write outage, and why. Changes nothing.
     """
     from pgstead.cli import timings_view  # noqa: PLC0415 - start-up time
-    from pgstead.operations.timings import timings as run  # noqa: PLC0415
+    from pgstead.operations.availability.timings import timings as run  # noqa: PLC0415
 
     reports, warnings = run(file)
     warn(warnings)

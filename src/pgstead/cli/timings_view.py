@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from pgstead.operations.timings import Report, SettingLine
+from pgstead.operations.availability.timings import Report, SettingLine
 from pgstead.timings.worst_case import Bound
 
 _MINUTE, _HOUR = 60, 3600

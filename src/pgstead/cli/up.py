@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from pgstead.engine.plan import Plan
-    from pgstead.operations.results import Footprint, Up
+    from pgstead.operations.common.results import Footprint, Up
 
 
 def up(
@@ -45,9 +45,9 @@ def up(
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.progress import progress  # noqa: PLC0415
     from pgstead.engine.plan import Action  # noqa: PLC0415
-    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
-    from pgstead.operations.history import left_out  # noqa: PLC0415
-    from pgstead.operations.up import up as run  # noqa: PLC0415
+    from pgstead.operations.common.callbacks import Asking  # noqa: PLC0415
+    from pgstead.operations.lifecycle.up import up as run  # noqa: PLC0415
+    from pgstead.operations.timeline.history import left_out  # noqa: PLC0415
 
     first: list[Footprint] = []
 

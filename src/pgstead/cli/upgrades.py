@@ -183,7 +183,7 @@ def _upgrade_packages(
     form: Format,
 ) -> None:
     from pgstead.cli.plan_view import show_impacts  # noqa: PLC0415 - start-up time
-    from pgstead.operations.shared_hosts import OtherStacks  # noqa: PLC0415
+    from pgstead.operations.repairs.shared_hosts import OtherStacks  # noqa: PLC0415
     from pgstead.operations.upgrades.hosts import patch_hosts  # noqa: PLC0415
     from pgstead.operations.upgrades.packages import upgrade_packages  # noqa: PLC0415
 

@@ -19,12 +19,13 @@ from pgstead.console.probe import Probe
 from pgstead.console.record import Record, leader
 from pgstead.drivers import Driver, connection_string
 from pgstead.errors import NotReady, PgsteadError, Refused, as_pgstead_error
-from pgstead.operations import drill_reports, plan
+from pgstead.operations.availability import drill_reports
+from pgstead.operations.common.platforms import folder_of
 from pgstead.operations.connect.endpoints import reachable
-from pgstead.operations.history import read_timeline
-from pgstead.operations.platforms import folder_of
+from pgstead.operations.planning import plan
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status.poller import Look, Slowly, Watcher
+from pgstead.operations.timeline.history import read_timeline
 
 PLANS, BACKUPS, EVENTS = 30.0, 60.0, 10.0
 """Seconds between two looks at each; what changes the stack has them looked at at once."""

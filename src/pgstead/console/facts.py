@@ -13,8 +13,8 @@ from pgstead.console.jobs import Job
 from pgstead.console.record import Outage, Point
 from pgstead.engine.plan import Plan
 from pgstead.errors import PgsteadError
-from pgstead.operations.drill_reports import Kept
-from pgstead.operations.plan import SavedPlan
+from pgstead.operations.availability.drill_reports import Kept
+from pgstead.operations.planning.plan import SavedPlan
 from pgstead.operations.status.poller import Look
 
 

@@ -21,10 +21,10 @@ from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.console.curves import PAUSE, Figure
 from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
-from pgstead.operations import inspection
-from pgstead.operations.history import read_timeline
+from pgstead.operations.monitoring import inspection
 from pgstead.operations.session import Session
 from pgstead.operations.status.poller import Slowly
+from pgstead.operations.timeline.history import read_timeline
 
 ACTIVITY, QUERIES, TABLES = 2.0, 15.0, 60.0
 """Seconds between two looks at each."""

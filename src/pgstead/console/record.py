@@ -13,7 +13,7 @@ from itertools import groupby
 
 from pgstead.agent.timeline.entries import Entry
 from pgstead.errors import StateError
-from pgstead.operations.results import STANDBY_LEADER, Status
+from pgstead.operations.common.results import STANDBY_LEADER, Status
 from pgstead.operations.status.poller import Look
 
 POINTS = 1000

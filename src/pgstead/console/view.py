@@ -25,7 +25,7 @@ from pgstead.console.load_chart import layer_of, load_chart
 from pgstead.console.record import BALANCER, WRITERS, Outage, leader
 from pgstead.engine import plan_words
 from pgstead.engine.plan import ETCD, MACHINE, RUNNING, Action, Change, Plan
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
 from pgstead.redaction import redact
 
 Tone = Literal["good", "busy", "bad", "none"]

@@ -1,1 +1,1 @@
-"""The operations that a user runs on a stack: a file per operation."""
+"""The operations that a user runs on a stack: a folder for each subject."""

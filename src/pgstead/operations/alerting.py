@@ -70,7 +70,7 @@ from pgstead.modules import upgrades
 from pgstead.modules.agent.alerts import watched_by
 from pgstead.modules.agent.software import NOTES, has_checks
 from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
-from pgstead.operations.alerts import notes_of, recipient
+from pgstead.operations.monitoring.alerts import notes_of, recipient
 from pgstead.operations.session import open_session
 from pgstead.operations.status import look
 from pgstead.operations.status.facts import with_insides

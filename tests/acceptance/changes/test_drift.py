@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from pgstead.clients.etcd import Permission
-from pgstead.operations import plan
+from pgstead.operations.planning import plan
 from pgstead.operations.status import status
 from pgstead.waiting import interruption, under_way
 from support.ledger import writing

@@ -14,7 +14,7 @@ import pytest
 
 from pgstead.clusters.inspection.activity import Backend
 from pgstead.errors import NotReady
-from pgstead.operations import inspection
+from pgstead.operations.monitoring import inspection
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import chromium

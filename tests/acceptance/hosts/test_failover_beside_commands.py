@@ -13,7 +13,7 @@ import pytest
 from pgstead.engine.state.command_lock import ENTRY
 from pgstead.engine.state.lock import lock
 from pgstead.membership import AGENT
-from pgstead.operations.agents import READY
+from pgstead.operations.availability.agents import READY
 from pgstead.operations.session import Session
 from pgstead.waiting import wait
 from support.colleagues import colleague, passphrase_of

@@ -21,7 +21,7 @@ from pgstead.drills.faults import ALL
 from pgstead.drills.scenarios import SCENARIOS
 from pgstead.drills.table import TABLE
 from pgstead.drills.verdict import Verdict
-from pgstead.operations import drill as operation
+from pgstead.operations.availability import drill as operation
 from pgstead.waiting import wait
 from support.awkward_settings import awkward_settings
 from support.stack import UNTUNED, Stack, stack_in

@@ -27,7 +27,7 @@ from pgstead.engine.resource import Step
 from pgstead.errors import NotReady
 from pgstead.membership import PAUSE_SECONDS
 from pgstead.operations.alerting import View, of_conditions
-from pgstead.operations.power import start_servers
+from pgstead.operations.lifecycle.power import start_servers
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.upgrades.checks import Checked
 from pgstead.operations.upgrades.fallback import back

@@ -27,7 +27,7 @@ from pgstead.clusters.groups import group
 from pgstead.modules.agent.alerts import alerts_settings, checks_settings
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.operations.alerting import beside
-from pgstead.operations.alerts import note_accepted_loss
+from pgstead.operations.monitoring.alerts import note_accepted_loss
 from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
 from support.alertmanager import alertmanager
@@ -156,7 +156,9 @@ def an_agent_sees_the_cluster_and_is_asked_through_etcd(
                 alerts.look()
             note_accepted_loss(session, "failover", scope, "postgres-2 is to lead")
             with monkeypatch.context() as on_hosts:
-                on_hosts.setattr("pgstead.operations.alerts._senders", lambda _: [sender])
+                on_hosts.setattr(
+                    "pgstead.operations.monitoring.alerts._senders", lambda _: [sender]
+                )
                 note_accepted_loss(session, "failover", scope, "postgres-2 is to lead")
             alerts.look()
         notes = sender.notes()

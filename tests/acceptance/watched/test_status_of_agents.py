@@ -13,7 +13,7 @@ from pgstead.agent import PACKAGES
 from pgstead.agent.daemon.keys import HELD_KEYS, HOLD_KEY
 from pgstead.clusters import agents
 from pgstead.clusters.groups import group
-from pgstead.operations import power
+from pgstead.operations.lifecycle import power
 from pgstead.waiting import wait
 from support.members import processes, session_of
 from support.stack import Stack, stack_in

@@ -15,7 +15,7 @@ import psycopg
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.table import TABLE
 from pgstead.modules.patroni_server.machine import PRE_PROMOTE
-from pgstead.operations import drill as operation
+from pgstead.operations.availability import drill as operation
 from pgstead.waiting import latest, wait
 from support.hosts.lab import Host, Lab
 from support.hosts.stacks import host_of, hosts_of

@@ -19,7 +19,7 @@ from pgstead.agent.health.problems import (
     rollback_problem,
 )
 from pgstead.agent.health.rules import findings, takeover_problem
-from pgstead.operations.results import Status
+from pgstead.operations.common.results import Status
 
 OF_A_PLACE = {
     "db": findings(Facts((MachineFacts("db", answer=NO_ANSWER),)))[0],

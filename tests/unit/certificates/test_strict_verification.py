@@ -17,9 +17,9 @@ from pgstead.engine.secrets.extraction import blocks
 from pgstead.errors import SpecError
 from pgstead.machine import OnChange
 from pgstead.modules.base import Facts
-from pgstead.operations import plan as planning
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from pgstead.platforms.memory import VERSIONS, MemoryPlatform
 from support.asking import ASKING
 

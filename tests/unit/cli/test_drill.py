@@ -18,8 +18,8 @@ from pgstead.drills.report import as_dict, as_html
 from pgstead.drills.result import Drilled
 from pgstead.drills.scenarios import SCENARIOS
 from pgstead.errors import Refused, SpecError
-from pgstead.operations.drill import Wanted, _expectations, _named
-from pgstead.operations.drill import drill as run
+from pgstead.operations.availability.drill import Wanted, _expectations, _named
+from pgstead.operations.availability.drill import drill as run
 from support.drills import STARTED, STRUCK, verdict
 
 

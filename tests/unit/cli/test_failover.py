@@ -19,9 +19,13 @@ from pgstead.cli.app import app
 from pgstead.clusters.backups.archive_end import Archive, Archives
 from pgstead.clusters.patroni.succession import Succession
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
-from pgstead.operations import failover
-from pgstead.operations.failover import lossless_candidate, plan_failover, with_archives
-from pgstead.operations.up import up
+from pgstead.operations.availability import failover
+from pgstead.operations.availability.failover import (
+    lossless_candidate,
+    plan_failover,
+    with_archives,
+)
+from pgstead.operations.lifecycle.up import up
 from support.agent_views import TERM, config, stored, unfit
 from support.asking import ASKING
 from support.successions import succession, wal

@@ -8,7 +8,7 @@ from typer.testing import CliRunner, Result
 
 from pgstead.cli.app import app
 from pgstead.modules.build import Blueprint
-from pgstead.operations.plan import footprint
+from pgstead.operations.planning.plan import footprint
 from pgstead.operations.session import open_session
 from pgstead.operations.state.location import Machines
 

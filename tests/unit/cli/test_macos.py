@@ -25,12 +25,12 @@ from pgstead.agent.common.process import TIMED_OUT, time_limited
 from pgstead.certificates import CertificateRequest, issue, make_authority
 from pgstead.certificates.verification import rejection
 from pgstead.errors import MissingSoftware, PlatformError
+from pgstead.operations.availability.sentinel import unit
+from pgstead.operations.common.platforms import require_computer
 from pgstead.operations.connect import endpoints, psql_client
-from pgstead.operations.doctor import doctor, require
-from pgstead.operations.image import build_image
-from pgstead.operations.init import init
-from pgstead.operations.platforms import require_computer
-from pgstead.operations.sentinel import unit
+from pgstead.operations.lifecycle.doctor import doctor, require
+from pgstead.operations.lifecycle.image import build_image
+from pgstead.operations.lifecycle.init import init
 from pgstead.operations.session import open_session
 from pgstead.reach.ssh import SOCKET_BYTES, control_socket, sockets_folder
 from support.macos import on_macos

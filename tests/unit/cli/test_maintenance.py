@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from pgstead.cli.app import app
 from pgstead.clusters.client_waits import ClientWaits, client_waits
-from pgstead.operations import maintenance
-from pgstead.operations.maintenance import Resting
+from pgstead.operations.repairs import maintenance
+from pgstead.operations.repairs.maintenance import Resting
 
 pytestmark = pytest.mark.usefixtures("folder")
 

@@ -11,7 +11,7 @@ from pgstead.cli import terminal
 from pgstead.cli.arguments import moment_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.errors import SpecError
-from pgstead.operations.moments import readings
+from pgstead.operations.common.moments import readings
 
 NOW = datetime(2026, 12, 19, 9, tzinfo=UTC).timestamp()
 

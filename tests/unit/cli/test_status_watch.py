@@ -12,7 +12,7 @@ import pytest
 from pgstead.cli import status_watch
 from pgstead.cli.terminal import Format
 from pgstead.errors import StateError
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
 from pgstead.operations.status.poller import Look
 
 WELL = Status("shop", "local", (MemberStatus("pg-1", "leader", "running", "10.0.0.1:5432"),))

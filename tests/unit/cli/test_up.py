@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from pgstead.cli.up import _headline, began
-from pgstead.operations.results import Up
+from pgstead.operations.common.results import Up
 
 
 def test_the_start_of_the_process_is_known_to_a_fraction_of_a_second() -> None:

@@ -13,7 +13,7 @@ from pgstead.cli.app import app
 from pgstead.drills.faults import ALL
 from pgstead.drills.scenarios import SCENARIOS
 from pgstead.errors import SpecError
-from pgstead.operations import doctor
+from pgstead.operations.lifecycle import doctor
 from pgstead.platforms.finding import Finding
 from pgstead.platforms.hosts import doctor as hosts
 from pgstead.platforms.local import doctor as local

@@ -14,11 +14,11 @@ import pytest
 from pgstead.clusters.client_waits import waiting_for_clients
 from pgstead.engine.resource import Resource, Step, Steps
 from pgstead.machine import OnChange
-from pgstead.operations import maintenance
-from pgstead.operations.maintenance import Resting
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.repairs import maintenance
+from pgstead.operations.repairs.maintenance import Resting
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.session.providers import real_providers
-from pgstead.operations.up import up
 from pgstead.platforms.memory import MemoryProvider
 from pgstead.reach.base import Finished
 from support.asking import ASKING

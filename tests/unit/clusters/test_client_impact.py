@@ -17,10 +17,10 @@ from pgstead.clusters.restart_order import Restarts
 from pgstead.engine import plan_words
 from pgstead.engine.plan import Plan
 from pgstead.engine.resource import EVERY_SERVICE
-from pgstead.operations.callbacks import Asking
-from pgstead.operations.client_impact import of_upgrade
+from pgstead.operations.common.callbacks import Asking
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning.client_impact import of_upgrade
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from support.plan_json import plan_json
 from support.planned_changes import MEMBERS, NEW_PATRONI, Planned, cluster, differing, planned
 

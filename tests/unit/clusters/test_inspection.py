@@ -15,7 +15,7 @@ from pgstead.clusters.inspection.queries import Costs, Counters, Key
 from pgstead.clusters.inspection.servers import Server, ask_servers
 from pgstead.clusters.inspection.tables import Contents, DatabaseSize, Stored
 from pgstead.errors import ClientError, SpecError
-from pgstead.operations import inspection
+from pgstead.operations.monitoring import inspection
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
 

@@ -12,7 +12,7 @@ from pgstead.console import view
 from pgstead.console.facts import Facts
 from pgstead.console.inside import Inside, Rates
 from pgstead.errors import NotReady
-from pgstead.operations.results import Status
+from pgstead.operations.common.results import Status
 from pgstead.operations.status.poller import Look
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)

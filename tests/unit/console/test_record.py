@@ -9,7 +9,7 @@ from pgstead.console.curves import HEIGHT, WIDTH, lag, latency
 from pgstead.console.record import POINTS, Outage, Point, Record
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
 from pgstead.operations.status.poller import Look
 
 BEGIN = datetime(2026, 12, 24, 12, tzinfo=UTC)

@@ -17,10 +17,10 @@ from pgstead.console.board import Board
 from pgstead.console.jobs import Jobs
 from pgstead.console.server import Console, Listen, boards, serving
 from pgstead.errors import PgsteadError, SpecError
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import Session
 from pgstead.operations.status import poller
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 STACK = """

@@ -25,9 +25,9 @@ from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
 from pgstead.machine import OnChange
-from pgstead.operations.drill_reports import Kept
-from pgstead.operations.plan import SavedPlan
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.availability.drill_reports import Kept
+from pgstead.operations.common.results import MemberStatus, Status
+from pgstead.operations.planning.plan import SavedPlan
 from pgstead.operations.status.poller import Look
 
 NOW = datetime.now(UTC)

@@ -106,7 +106,7 @@ def test_advice_is_given_once_and_does_not_fail_the_command(
 ) -> None:
     hurting = USUAL | {"vm.panic_on_oom": "1"}
     found = [one for host in ("db1", "db2") for one in kernel_findings(host, hurting, 16 * GIB)]
-    monkeypatch.setattr("pgstead.operations.doctor.doctor", lambda *_, **__: found)
+    monkeypatch.setattr("pgstead.operations.lifecycle.doctor.doctor", lambda *_, **__: found)
     app = typer.Typer()
     app.command()(doctor)
     shown = CliRunner().invoke(app, ["--for", "local"])

@@ -23,7 +23,7 @@ from pgstead.errors import SpecError
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.operations.platforms import with_members_placed
+from pgstead.operations.common.platforms import with_members_placed
 from pgstead.platforms.hosts import doctor
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.systems import System, Systems

@@ -19,7 +19,7 @@ from pgstead.image.recipe import Recipe, Source, recipe
 from pgstead.image.root import Work, arguments, environment, hooks, installed
 from pgstead.image.wheels import built_here, downloaded, requirements
 from pgstead.modules.patroni_server.release import TESTED
-from pgstead.operations.image import build_image
+from pgstead.operations.lifecycle.image import build_image
 
 RECIPE = recipe("bookworm", (Source("http://deb.debian.org/debian", "bookworm", "main"),))
 LOCK = Lock("bookworm", 4, 7, ("haproxy",), {"haproxy": "2.6"}, {"patroni": "4.1.5", "ydiff": "1"})

@@ -21,7 +21,7 @@ from pgstead.clusters.client_waits import ClientWaits, client_waits
 from pgstead.drivers import Driver
 from pgstead.errors import Interrupted
 from pgstead.operations.backups.restore import Restored
-from pgstead.operations.results import Up
+from pgstead.operations.common.results import Up
 from pgstead.operations.session import open_session
 
 STACK = """
@@ -221,14 +221,19 @@ def test_a_time_is_a_datetime_or_a_text(
 def test_the_limits_for_clients_hold_during_the_call(
     stack: pgstead.Stack, duration: float | str | timedelta
 ) -> None:
-    with operation("switchover.switchover", side_effect=lambda *_, **__: client_waits()):
+    with operation(
+        "availability.switchover.switchover", side_effect=lambda *_, **__: client_waits()
+    ):
         assert stack.switchover(wait_transactions=duration, drain=0) == ClientWaits(300, 0)
         assert stack.switchover() == ClientWaits()
 
 
 def test_what_fails_a_command_after_its_work_raises(stack: pgstead.Stack) -> None:
     postponed = Up("shop", stack.file, (), "", left_out={"machine.etcd-1": "db1 is down"})
-    with operation("up.up", return_value=postponed), pytest.raises(pgstead.NotReady, match="db1"):
+    with (
+        operation("lifecycle.up.up", return_value=postponed),
+        pytest.raises(pgstead.NotReady, match="db1"),
+    ):
         stack.up()
 
     earlier = Verified(1.0, ok=True, said="fine")
@@ -264,7 +269,7 @@ def test_no_password_is_in_an_error_or_the_log(
 
 
 def test_ctrl_c_is_no_error_that_a_program_would_retry(stack: pgstead.Stack) -> None:
-    stopped = operation("power.start", side_effect=Interrupted("interrupted"))
+    stopped = operation("lifecycle.power.start", side_effect=Interrupted("interrupted"))
     with stopped, pytest.raises(KeyboardInterrupt):
         stack.start()
 
@@ -282,7 +287,7 @@ def drill(*_, **__):
 
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 stack = pgstead.open()
-with patch("pgstead.operations.drill.drill", drill):
+with patch("pgstead.operations.availability.drill.drill", drill):
     stack.drill("leader-dead")
 """
 
@@ -297,7 +302,9 @@ def test_a_signal_ends_the_program_after_the_repair(stack: pgstead.Stack, number
 def test_a_program_keeps_its_signal_handlers(stack: pgstead.Stack) -> None:
     before = signal.signal(signal.SIGTERM, print), signal.getsignal(signal.SIGHUP)
     try:
-        with operation("power.start", side_effect=lambda *_: signal.getsignal(signal.SIGTERM)):
+        with operation(
+            "lifecycle.power.start", side_effect=lambda *_: signal.getsignal(signal.SIGTERM)
+        ):
             assert stack.start() is print
         assert signal.getsignal(signal.SIGHUP) is before[1]
     finally:

@@ -12,7 +12,7 @@ pytest.importorskip("libvirt")
 
 from pgstead import programs
 from pgstead.errors import SpecError
-from pgstead.operations.doctor import doctor as every_doctor
+from pgstead.operations.lifecycle.doctor import doctor as every_doctor
 from pgstead.platforms.finding import Finding
 from pgstead.platforms.libvirt import doctor as module
 from pgstead.platforms.libvirt.doctor import barrier, doctor
@@ -104,7 +104,7 @@ def test_without_the_libraries_nothing_else_is_asked(monkeypatch: pytest.MonkeyP
     def lost(name: str) -> ModuleSpec | None:
         return None
 
-    monkeypatch.setattr("pgstead.operations.doctor.find_spec", lost)
+    monkeypatch.setattr("pgstead.operations.lifecycle.doctor.find_spec", lost)
     found = every_doctor("libvirt", None, fix=False, say=print)
     assert [one.name for one in found] == [
         "Python package libvirt-python",

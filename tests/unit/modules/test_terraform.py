@@ -15,7 +15,7 @@ from pgstead.errors import SpecError
 from pgstead.machine import File, Machine, OnChange, path
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
-from pgstead.operations.validate import validate
+from pgstead.operations.planning.validate import validate
 from pgstead.spec import from_tree, loads
 from support.materials import FakeMaterials
 from support.seed_variables import CASES, ETCD_CA, variables_of

@@ -15,8 +15,8 @@ from keystoneauth1 import exceptions as identity
 from openstack.compute.v2.flavor import Flavor
 from openstack.exceptions import ForbiddenException
 
-from pgstead.operations import doctor as operation
-from pgstead.operations.init import stack_text
+from pgstead.operations.lifecycle import doctor as operation
+from pgstead.operations.lifecycle.init import stack_text
 from pgstead.platforms.finding import Finding
 from pgstead.platforms.openstack import connection
 from pgstead.platforms.openstack.doctor import SERVERS, doctor

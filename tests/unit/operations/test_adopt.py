@@ -15,12 +15,12 @@ from typer.testing import CliRunner
 from pgstead.cli.app import app
 from pgstead.engine.resource import Observed, Recorded, Resource, Unknown
 from pgstead.errors import PlatformError, Refused, StateError
-from pgstead.operations import plan as planning
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.state.adopt import Adoption, Source, adopt
 from pgstead.operations.state.recover_secrets import recover
 from pgstead.operations.state.transfer import export, moved
-from pgstead.operations.up import up
 from pgstead.platforms.base import Found
 from pgstead.platforms.memory import MemoryPlatform, MemoryProvider, World
 from support.asking import ASKING

@@ -15,7 +15,7 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.resource import Present, Recorded, Resource
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
-from pgstead.operations.logs import sources_of
+from pgstead.operations.monitoring.logs import sources_of
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.software import actions, attributes
 

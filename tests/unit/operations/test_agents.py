@@ -19,8 +19,8 @@ from pgstead.clusters.agents import AgentStatus, events_from, status_from, tasks
 from pgstead.console.view import picture
 from pgstead.engine.plan import Action, Change, Plan
 from pgstead.engine.resource import Recorded
-from pgstead.operations import agents
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.availability import agents
+from pgstead.operations.common.results import MemberStatus, Status
 from pgstead.operations.session import open_session
 
 NAMES = ("postgres-1", "postgres-2", "postgres-3")

@@ -16,9 +16,10 @@ from pgstead.clusters.groups import group
 from pgstead.errors import ClientError, PlatformError
 from pgstead.machine import Machine, Software
 from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient
-from pgstead.operations import alerting, alerts
+from pgstead.operations import alerting
 from pgstead.operations.alerting import ALONE, ActiveSentinel, Agents, Conditions, View
-from pgstead.operations.results import MemberStatus
+from pgstead.operations.common.results import MemberStatus
+from pgstead.operations.monitoring import alerts
 from pgstead.operations.status.survey import Seen, judged
 from pgstead.sentinel.observation import Dcs
 from pgstead.sentinel.store import Store

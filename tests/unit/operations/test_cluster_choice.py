@@ -8,7 +8,7 @@ import pytest
 
 from pgstead.clients.patroni import ClusterMember, ClusterView
 from pgstead.membership import PatroniMember
-from pgstead.operations import switchover
+from pgstead.operations.availability import switchover
 from support.stack import Stack
 
 

@@ -11,11 +11,11 @@ from pgstead.connection import Target
 from pgstead.engine.state.home import Home, is_copy
 from pgstead.errors import StateError
 from pgstead.operations.connect.strings import dsn
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
 from pgstead.operations.state.transfer import begin_anew, export, moved
 from pgstead.operations.status import status
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 STACK = """

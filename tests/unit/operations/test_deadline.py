@@ -24,11 +24,12 @@ from pgstead.deadline import Question
 from pgstead.engine.state import keepers
 from pgstead.errors import NoAnswer, PgsteadError
 from pgstead.machine import Machine
-from pgstead.operations import agents, session, status
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations import session, status
+from pgstead.operations.availability import agents
+from pgstead.operations.common.results import MemberStatus, Status
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.status import survey, waits
 from pgstead.operations.status.poller import Watcher
-from pgstead.operations.up import up
 from pgstead.parallel import together
 from pgstead.platforms.memory import MemoryPlatform
 from pgstead.run import run

@@ -7,9 +7,9 @@ import pytest
 
 from pgstead.engine.resource import Observed, Recorded, Resource, Unknown
 from pgstead.errors import NotReady
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from pgstead.platforms.memory import MemoryProvider
 from support.asking import ASKING
 

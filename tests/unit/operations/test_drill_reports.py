@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from pgstead.drills.result import Drilled
-from pgstead.operations import drill_reports
-from pgstead.operations.destroy import destroy
+from pgstead.operations.availability import drill_reports
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 BEGIN = datetime(2026, 12, 24, 12, tzinfo=UTC)

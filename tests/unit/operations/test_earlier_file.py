@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.agent.health.finding import DOWN, Finding
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
 from pgstead.operations.session import open_session
 from pgstead.operations.status.earlier_file import for_earlier_file
 from support.stack import Stack

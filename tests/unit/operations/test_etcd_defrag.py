@@ -13,9 +13,9 @@ from pgstead.cli.app import app
 from pgstead.clusters.etcd.defrag import Holder
 from pgstead.engine.resource import Step
 from pgstead.errors import NotReady, SpecError, StateError
-from pgstead.operations import etcd_defrag
-from pgstead.operations.etcd_defrag import defrag
-from pgstead.operations.up import up
+from pgstead.operations.etcd import defrag as etcd_defrag
+from pgstead.operations.etcd.defrag import defrag
+from pgstead.operations.lifecycle.up import up
 from support.asking import ASKING
 
 CLUSTER = "cluster: {postgres: {members: 2}, etcd: {members: 1}, load_balancer: {members: 0}}"

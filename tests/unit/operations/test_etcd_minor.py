@@ -8,10 +8,10 @@ import pytest
 
 from pgstead.engine.plan import Plan
 from pgstead.errors import Refused
-from pgstead.operations import plan as planning
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 STACK = """

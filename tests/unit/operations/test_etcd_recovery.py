@@ -13,8 +13,8 @@ from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters.patroni.stale_keys import first_holder
 from pgstead.engine.resource import Unknown
 from pgstead.errors import Refused
-from pgstead.operations import etcd_recovery
-from pgstead.operations.etcd_recovery import Recovery, plan_recovery
+from pgstead.operations.etcd import recovery as etcd_recovery
+from pgstead.operations.etcd.recovery import Recovery, plan_recovery
 
 SEEN: dict[str, Any] = {"+": {}, "-": None, "?": Unknown("its host is off", down=True)}
 

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from pgstead.engine.plan import Action, Change, Plan
-from pgstead.operations import etcd_recreation
+from pgstead.operations.etcd import recreation as etcd_recreation
 from pgstead.operations.session import Session, open_session
 
 

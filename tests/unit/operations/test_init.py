@@ -8,7 +8,7 @@ import pytest
 from pgstead import spec
 from pgstead.cli.image import DEFAULT_IMAGE
 from pgstead.errors import SpecError
-from pgstead.operations.init import Kind, init, name_for, stack_text
+from pgstead.operations.lifecycle.init import Kind, init, name_for, stack_text
 
 KINDS: tuple[Kind, ...] = ("local", "libvirt", "openstack")
 

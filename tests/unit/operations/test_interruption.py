@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from pgstead.errors import Interrupted, NotReady
-from pgstead.operations.interruption import stoppable
+from pgstead.operations.common.interruption import stoppable
 from pgstead.waiting import interruption, wait
 
 

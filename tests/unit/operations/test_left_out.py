@@ -9,8 +9,8 @@ from pgstead.cli.app import app
 from pgstead.cli.failure import guarded
 from pgstead.engine.resource import Observed, Recorded, Resource, Unknown
 from pgstead.errors import Unreachable
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from pgstead.platforms.memory import MemoryPlatform, MemoryProvider
 from support.asking import ASKING
 

@@ -12,8 +12,8 @@ from typing import Any, cast
 import pytest
 
 from pgstead.errors import PlatformError, SpecError
-from pgstead.operations import logs
-from pgstead.operations.logs import HELD, Held, Line, Source, Wanted, searched, stamped
+from pgstead.operations.monitoring import logs
+from pgstead.operations.monitoring.logs import HELD, Held, Line, Source, Wanted, searched, stamped
 from pgstead.reach.base import Reach
 from pgstead.reach.local import on_this_computer
 

@@ -8,11 +8,11 @@ import pytest
 from pgstead.engine.resource import Recorded
 from pgstead.engine.state.lock import is_free, lock
 from pgstead.errors import Refused, StateError
-from pgstead.operations.sentinel import StateHold
+from pgstead.operations.availability.sentinel import StateHold
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
 from pgstead.operations.session.commands import REPAIRS
 from pgstead.operations.state import transfer
-from pgstead.operations.up import up
 from pgstead.sentinel.lock import FileHold
 from pgstead.waiting import wait
 from support.asking import ASKING

@@ -16,11 +16,12 @@ from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.engine.resource import Step
 from pgstead.errors import Refused, SpecError
-from pgstead.operations import maintenance, switchover
-from pgstead.operations.maintenance import Resting, begin
-from pgstead.operations.power import start
+from pgstead.operations.availability import switchover
+from pgstead.operations.lifecycle.power import start
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.repairs import maintenance
+from pgstead.operations.repairs.maintenance import Resting, begin
 from pgstead.operations.session import RESTORE, open_session
-from pgstead.operations.up import up
 from support.asking import ASKING
 from support.simulation import give_abilities
 

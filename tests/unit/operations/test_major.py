@@ -9,10 +9,10 @@ from pgstead.cli.failure import guarded
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import Refused
 from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
-from pgstead.operations import plan as planning
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from pgstead.platforms import memory
 from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING

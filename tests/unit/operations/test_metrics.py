@@ -10,7 +10,7 @@ import pytest
 from pgstead.errors import SpecError
 from pgstead.machine import Machine, Software
 from pgstead.membership import LoadBalancer, TlsClient
-from pgstead.operations.metrics import pages
+from pgstead.operations.monitoring.metrics import pages
 
 TLS = TlsClient("ca", "certificate", "key")
 PAGES = ("patroni/a", "postgres/a", "patroni/b", "postgres/b", "patroni/c", "postgres/c", "etcd/x")

@@ -13,8 +13,8 @@ from pgstead.certificates import CertificateRequest, issue, make_authority
 from pgstead.cli import stack_file
 from pgstead.engine.resource import Recorded
 from pgstead.errors import SpecError
+from pgstead.operations.planning.validate import validate
 from pgstead.operations.session import Machines, open_session
-from pgstead.operations.validate import validate
 
 CA = make_authority("own", "test")
 OWN, OTHER = (

@@ -16,7 +16,7 @@ from pgstead.image.lock import Lock
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.operations.package_sources import check_packages
+from pgstead.operations.planning.package_sources import check_packages
 from pgstead.platforms.hosts.packages import _failure
 from pgstead.platforms.software import actions
 from pgstead.redaction import redact

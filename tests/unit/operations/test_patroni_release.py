@@ -11,11 +11,11 @@ from pgstead.clusters.upgrades import versions
 from pgstead.errors import PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.modules.patroni_server.release import TESTED, UNNAMED
-from pgstead.operations import patroni_release, plan
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import patroni_release, plan
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.state.adopt import Source, adopt
-from pgstead.operations.up import up
 from pgstead.platforms import memory, software
 from pgstead.platforms.guests.attributes import inside
 from support.asking import ASKING

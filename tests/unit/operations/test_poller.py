@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import poller
 from pgstead.operations.status.poller import Slowly, Watcher
-from pgstead.operations.up import up
 from pgstead.waiting import wait
 from support.asking import ASKING
 

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from pgstead.errors import SpecError
-from pgstead.operations import plan
+from pgstead.operations.planning import plan
+from pgstead.operations.planning.validate import validate
 from pgstead.operations.session import open_session
-from pgstead.operations.validate import validate
 
 CLUSTER = """\
 name: checked

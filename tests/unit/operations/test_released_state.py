@@ -23,13 +23,13 @@ from pgstead.modules.patroni_server.machine import (
     PRE_PROMOTE,
     REWIND,
 )
-from pgstead.operations import plan as planning
-from pgstead.operations.agents import GUARD_OFFER
-from pgstead.operations.history import history
-from pgstead.operations.journal import Work
+from pgstead.operations.availability.agents import GUARD_OFFER
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import open_session
 from pgstead.operations.state import transfer
-from pgstead.operations.up import up
+from pgstead.operations.state.journal import Work
+from pgstead.operations.timeline.history import history
 from pgstead.platforms.software import actions
 from support.asking import ASKING
 

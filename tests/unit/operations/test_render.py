@@ -19,8 +19,8 @@ from pgstead import redaction
 from pgstead.certificates import CertificateRequest, issue, make_authority
 from pgstead.errors import PlatformError, SpecError, Unreachable
 from pgstead.modules.base import Facts
-from pgstead.operations.placeholders import StandIns
-from pgstead.operations.render import Rendered, render
+from pgstead.operations.common.placeholders import StandIns
+from pgstead.operations.planning.render import Rendered, render
 from pgstead.render import conf_string, yaml_scalar
 
 DOWN = "qemu+unix:///system?socket=/nowhere"

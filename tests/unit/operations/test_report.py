@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from pgstead.operations.logs import stamped
+from pgstead.operations.monitoring.logs import stamped
 from pgstead.operations.report.masks import masked_stack_file, without_statements
 from pgstead.operations.session import open_session
 from support.stack import Stack

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from pgstead.errors import Refused
-from pgstead.operations import plan
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 STACK = """
@@ -85,5 +85,5 @@ def test_what_may_be_recreated_holds_when_up_must_plan_again(
         session.providers["machine"].world.put(lost, None)
     with pytest.raises(Refused, match=lost):
         up(file, ASKING)
-    monkeypatch.setattr(f"pgstead.operations.up.{reason}", lambda *_: True)
+    monkeypatch.setattr(f"pgstead.operations.lifecycle.up.{reason}", lambda *_: True)
     assert lost in up(save(file, lost), ASKING).changed

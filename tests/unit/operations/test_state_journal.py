@@ -8,9 +8,9 @@ import pytest
 from pgstead.engine.state.export import export_state, read_export
 from pgstead.errors import Refused
 from pgstead.operations.backups import restore, take
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
 from pgstead.operations.state import transfer
-from pgstead.operations.up import up
 from support.asking import ASKING
 from support.records import released_record
 

@@ -14,16 +14,17 @@ from typer.testing import CliRunner
 
 from pgstead.cli import state as state_commands
 from pgstead.errors import Refused
-from pgstead.operations import plan, status
+from pgstead.operations import status
 from pgstead.operations.backups import etcd_restore, restore, restore_elsewhere
-from pgstead.operations.destroy import destroy
+from pgstead.operations.common.results import MemberStatus
 from pgstead.operations.imports import steps as imports
-from pgstead.operations.journal import KINDS, NAMES, Unreadable, Work
-from pgstead.operations.results import MemberStatus
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.state import transfer
+from pgstead.operations.state.journal import KINDS, NAMES, Unreadable, Work
 from pgstead.operations.status import survey
-from pgstead.operations.up import up
 from pgstead.operations.upgrades import fallback, major, packages
 from support.asking import ASKING
 from support.records import RELEASED, released_record

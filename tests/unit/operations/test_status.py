@@ -16,12 +16,12 @@ from pgstead.engine.state.lock import lock
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
 from pgstead.operations import status as module
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import survey, waits
 from pgstead.operations.status.facts import writes_are_waiting
 from pgstead.operations.status.members import _patroni
-from pgstead.operations.up import up
 from pgstead.platforms.base import Power
 from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING

@@ -22,10 +22,10 @@ from pgstead.cli.app import app
 from pgstead.clusters.upgrades import versions
 from pgstead.clusters.upgrades.versions import Program
 from pgstead.errors import SpecError
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.common.results import MemberStatus, Status
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import Session, running_session
 from pgstead.operations.status import overview
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 CLUSTER = "platform: {kind: memory}\ncluster: {postgres: {members: 2}, etcd: {members: 1}}\n"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.errors import SpecError, StateError
-from pgstead.operations.stored_state import fetch
+from pgstead.operations.state.stored_state import fetch
 from pgstead.spec import from_tree
 
 SHOP = {"name": "shop", "platform": {"kind": "memory"}, "cluster": {}}

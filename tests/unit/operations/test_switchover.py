@@ -9,7 +9,7 @@ import pytest
 
 from pgstead.clients.patroni import ClusterMember, ClusterView
 from pgstead.errors import NotReady
-from pgstead.operations.switchover import _candidates, _may_choose
+from pgstead.operations.availability.switchover import _candidates, _may_choose
 
 
 def standby(name: str, **changes: Any) -> ClusterMember:

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from pgstead.cli.app import app
 from pgstead.errors import SpecError
-from pgstead.operations.timings import Report, timings, with_a_sentinel
+from pgstead.operations.availability.timings import Report, timings, with_a_sentinel
 from pgstead.spec import expand, load
 
 CLUSTER = """\

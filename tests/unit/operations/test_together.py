@@ -6,7 +6,7 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.resource import Attribute, Present, Recorded, Resource
 from pgstead.errors import Refused
 from pgstead.machine import OnChange
-from pgstead.operations.plan import _check_together
+from pgstead.operations.planning.plan import _check_together
 
 FILE = "file:/etc/patroni/patroni.yml"
 COMMAND = "service:patroni"

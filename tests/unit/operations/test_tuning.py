@@ -14,9 +14,9 @@ from pgstead import agent
 from pgstead.errors import PlatformError, SpecError, Unreachable
 from pgstead.machine import Capacity, Machine
 from pgstead.modules.tuning import servers
-from pgstead.operations import plan, tuning
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan, tuning
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from pgstead.platforms.cloud_init.units import unit
 from pgstead.platforms.hosts.capacity import _read
 from pgstead.platforms.memory import MemoryPlatform

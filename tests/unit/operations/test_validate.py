@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from pgstead.errors import SpecError, Unreachable
-from pgstead.operations.render import render
-from pgstead.operations.validate import validate
+from pgstead.operations.planning.render import render
+from pgstead.operations.planning.validate import validate
 from pgstead.platforms.hosts.deployment import Deployment
 
 NAMED = {"kind": "hosts", "hosts": {f"db{n}": f"db{n}.example.org" for n in (1, 2, 3)}}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from pgstead.operations.render import render
+from pgstead.operations.planning.render import render
 
 CLUSTER = {
     "name": "scale",

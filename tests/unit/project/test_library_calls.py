@@ -9,6 +9,8 @@ from unittest import mock
 
 import pytest
 from pgstead.operations.asking import Asking
+from pgstead.operations.logs import logs
+from pgstead.operations.up import up
 from pgstead.sentinel.holding import FileHold
 from pydantic import TypeAdapter, ValidationError
 
@@ -16,9 +18,7 @@ from pgstead import Finding, _moved, spec
 from pgstead.clusters.condition import Problem
 from pgstead.errors import Refused, SpecError, StateError
 from pgstead.operations import addresses, drafting, drill_ground, platforms, sentinel
-from pgstead.operations.logs import logs
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.up import up
 from pgstead.spec import rules, timing_settings, timing_target
 from pgstead.spec.cluster import Identifier
 from pgstead.spec.models import milliseconds

@@ -21,7 +21,7 @@ from pgstead.membership import EtcdMember
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
 from pgstead.modules.registry import MODELS
-from pgstead.operations.validate import validate
+from pgstead.operations.planning.validate import validate
 from pgstead.platforms.memory import MemoryPlatform, World
 from pgstead.spec import from_tree, load
 from support.materials import FakeMaterials

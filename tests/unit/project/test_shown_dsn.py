@@ -31,7 +31,11 @@ def test_plain_strings_are_recognized() -> None:
 
 def test_every_example_names_its_driver(project: Path) -> None:
     places = ("README.md", "docs/*.md", "examples/**/*.yaml", "scripts/demo.sh")
-    places += ("src/pgstead/__init__.py", "src/pgstead/cli/*.py", "src/pgstead/operations/init.py")
+    places += (
+        "src/pgstead/__init__.py",
+        "src/pgstead/cli/*.py",
+        "src/pgstead/operations/lifecycle/init.py",
+    )
     files = [file for place in places for file in project.glob(place)]
     found = {
         file.name: plain

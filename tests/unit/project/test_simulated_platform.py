@@ -8,7 +8,7 @@ import pytest
 
 DEFINE_OR_CREATE_IT = {
     "_moved.py",
-    "operations/platforms.py",
+    "operations/common/platforms.py",
     "platforms/memory.py",
     "spec/__init__.py",
     "spec/settings.py",

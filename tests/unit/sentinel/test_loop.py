@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from pgstead.errors import Interrupted
-from pgstead.operations.sentinel import ReconnectingPlatform
+from pgstead.operations.availability.sentinel import ReconnectingPlatform
 from pgstead.platforms.base import ReportsPower
 from pgstead.sentinel.loop import Bell, _woken
 from pgstead.waiting import interruption

@@ -12,7 +12,7 @@ from pgstead.clients.etcd import EtcdError
 from pgstead.clients.http import Unreachable
 from pgstead.errors import ClientError, PlatformError
 from pgstead.membership import TlsClient
-from pgstead.operations.sentinel import ReconnectingPlatform
+from pgstead.operations.availability.sentinel import ReconnectingPlatform
 from pgstead.platforms.base import Platform, Power, SilentHost
 from pgstead.sentinel import observer as module
 from pgstead.sentinel.observation import Dcs, Machine

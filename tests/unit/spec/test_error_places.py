@@ -10,7 +10,7 @@ import pytest
 
 from pgstead.certificates import make_authority
 from pgstead.errors import PgsteadError, PlatformError
-from pgstead.operations.validate import validate
+from pgstead.operations.planning.validate import validate
 from pgstead.spec import loads
 
 HERE = "# here"

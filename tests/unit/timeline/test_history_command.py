@@ -10,8 +10,8 @@ import pytest
 
 import pgstead
 from pgstead.errors import NotReady
-from pgstead.operations.command_records import record_command
 from pgstead.operations.session import open_session
+from pgstead.operations.timeline.command_records import record_command
 from support.hosts.stacks import editing
 from support.stack import Stack, stack_in
 

@@ -114,7 +114,7 @@ class State(History):
         self.database.write(self._update_stack.values(home=home.as_row()))
 
     def maintenance(self) -> dict[str, dict[str, str]]:
-        """The hosts in maintenance, by name, with what `operations.maintenance` notes of each."""
+        """The hosts in maintenance, by name, with what `pgstead maintenance` notes of each."""
         found = self.database.read(_MAINTENANCE, of=self.stack)
         return dict(found[0].maintenance or {}) if found else {}
 
@@ -148,7 +148,7 @@ class State(History):
         return target
 
     def journal(self) -> dict[str, Any]:
-        """The entries of `operations.journal`, by name; a damaged one is the text of its row."""
+        """The records of unfinished work, by name; a damaged one is the text of its row."""
         rows = self.database.read(_JOURNAL, of=journal_of(self.stack))
         return {row.address: _content(row.attributes) for row in rows}
 

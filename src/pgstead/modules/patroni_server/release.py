@@ -88,7 +88,7 @@ def installed_folder(recorded: Mapping[str, object]) -> str | None:
 def chosen_venv(context: Context, wanted: str | None, owner: str, machine: str) -> Venv:
     """The wanted version; else what the member has; else its cluster's; else the tested one.
 
-    `operations.patroni_release` finds out what the cluster runs.
+    `operations.planning.patroni_release` finds out what the cluster runs.
     """
     version, folder = (_kept(context, key(owner)) for key in (version_key, folder_key))
     if wanted is not None:

@@ -1,7 +1,8 @@
 """Which PostgreSQL servers get sized settings; these are added to their modules' variables.
 
-A module never asks a machine how large it is. `plan` and `up` do (`operations.tuning`), and the
-answer is kept with the materials. A cluster that has one there is tuned.
+A module never asks a machine how large it is. `plan` and `up` do
+(`operations.planning.tuning`), and the answer is kept with the materials. A cluster that has one
+there is tuned.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import SCRIPT
 from pgstead.operations.backups.restore import push_passwords
 from pgstead.operations.backups.take import only_target
-from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.lifecycle.power import start_servers, stop_servers
 from pgstead.operations.session import Session
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.reach.base import as_user

@@ -20,11 +20,11 @@ from pgstead.engine.secrets.keys import passing_key
 from pgstead.engine.state.store import draft
 from pgstead.errors import Refused, SpecError
 from pgstead.modules.backups.pgbackrest import ACCESS_FILES
-from pgstead.operations import plan as planning
 from pgstead.operations.backups import places
 from pgstead.operations.backups.restore_plan import Restoring
 from pgstead.operations.backups.take import only_target
-from pgstead.operations.doctor import require
+from pgstead.operations.lifecycle.doctor import require
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import Session
 from pgstead.parallel import for_each
 from pgstead.platforms.hosts import HostsPlatform

@@ -38,12 +38,12 @@ from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, R
 from pgstead.machine import path
 from pgstead.modules.etcd_server.backup import SERVICE, named_for
 from pgstead.modules.etcd_server.machine import DATA
-from pgstead.operations.disks import missing_disks, refuse_missing
-from pgstead.operations.history import run_steps
-from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.common.interruption import Tell, nobody
+from pgstead.operations.lifecycle.power import start_servers, stop_servers
+from pgstead.operations.repairs.disks import missing_disks, refuse_missing
 from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
+from pgstead.operations.timeline.history import run_steps
 from pgstead.parallel import for_each
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.reach.base import as_user, real_path

@@ -30,10 +30,10 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.engine.secrets.materials import RECOVERY
 from pgstead.engine.state.export import PASSPHRASE, read_passphrase
 from pgstead.errors import NotReady, PgsteadError, PlatformError, Refused, SpecError
-from pgstead.operations import stored_state
 from pgstead.operations.backups import places
 from pgstead.operations.backups.places import Place
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.state import stored_state
 from pgstead.operations.state.location import Machines
 from pgstead.spec.backup import DAY
 from pgstead.waiting import waiting_for

@@ -13,7 +13,7 @@ from pgstead.clusters.backups import calls
 from pgstead.engine.lost import CLUSTER
 from pgstead.engine.plan import Action, Change, Plan
 from pgstead.errors import NotReady, PlatformError
-from pgstead.operations.power import stop_services
+from pgstead.operations.lifecycle.power import stop_services
 from pgstead.operations.session import Session, archives
 from pgstead.parallel import side_by_side
 from pgstead.spec.backup import Backup

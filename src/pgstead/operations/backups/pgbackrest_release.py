@@ -17,7 +17,7 @@ from pgstead.membership import EtcdMember
 from pgstead.modules.backups import versions
 from pgstead.modules.backups.pgbackrest import FROM_POSTGRESQL
 from pgstead.modules.backups.versions import Need
-from pgstead.operations.preflight import changing_machines
+from pgstead.operations.planning.preflight import changing_machines
 from pgstead.operations.session import Session
 from pgstead.parallel import together
 from pgstead.spec.backup import S3

@@ -76,13 +76,13 @@ from pgstead.operations.backups.restore_source import (
     repositories_read,
 )
 from pgstead.operations.backups.take import only_target
-from pgstead.operations.disks import missing_disks, refuse_missing
-from pgstead.operations.history import run_steps
-from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.common.interruption import Tell, nobody
+from pgstead.operations.lifecycle.power import start_servers, stop_servers
+from pgstead.operations.repairs.disks import missing_disks, refuse_missing
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.sites.refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
+from pgstead.operations.timeline.history import run_steps
 from pgstead.parallel import for_each
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for

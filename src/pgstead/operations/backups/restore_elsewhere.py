@@ -50,14 +50,14 @@ from pgstead.operations.backups.restore_plan import (
     restored_target,
 )
 from pgstead.operations.backups.take import only_target
-from pgstead.operations.callbacks import Asking
-from pgstead.operations.disks import missing_disks, refuse_missing
-from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.plan import major_of
+from pgstead.operations.common.callbacks import Asking
+from pgstead.operations.common.interruption import Tell, nobody
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning.plan import major_of
+from pgstead.operations.repairs.disks import missing_disks, refuse_missing
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.sites.discovery import follow_of
-from pgstead.operations.stored_state import latest, store, system_of
-from pgstead.operations.up import up
+from pgstead.operations.state.stored_state import latest, store, system_of
 from pgstead.operations.upgrades.members import targets as by_owner
 from pgstead.parallel import together
 from pgstead.platforms.base import stamp

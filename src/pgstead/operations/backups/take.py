@@ -23,10 +23,10 @@ from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.errors import NotReady, PlatformError, SpecError
-from pgstead.operations.command_records import record_command
-from pgstead.operations.interruption import Tell, nobody, stoppable
+from pgstead.operations.common.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites.refusals import refuse_following
+from pgstead.operations.timeline.command_records import record_command
 
 POINTS = "restore-points.json"
 """The file in which pgstead 0.2 kept the times of restore points."""

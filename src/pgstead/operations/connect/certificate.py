@@ -15,7 +15,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.patroni_server.credentials import is_etcd_apart
-from pgstead.operations.cluster_choice import chosen_cluster
+from pgstead.operations.availability.cluster_choice import chosen_cluster
 from pgstead.operations.connect.endpoints import by_name, connections
 from pgstead.operations.session import Session, open_session
 

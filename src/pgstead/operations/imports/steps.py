@@ -12,7 +12,6 @@ from pathlib import Path
 from pgstead.clusters.imports import fence
 from pgstead.clusters.imports.sides import ServerError
 from pgstead.errors import Refused, SpecError
-from pgstead.operations.command_records import record_command
 from pgstead.operations.imports import checks, logins, rehearsal, restore
 from pgstead.operations.imports.checks import Checked
 from pgstead.operations.imports.cut_over import CutOver
@@ -20,6 +19,7 @@ from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Record, Stage
 from pgstead.operations.imports.run import Imported, Say
 from pgstead.operations.session import open_session
+from pgstead.operations.timeline.command_records import record_command
 
 
 def check(

@@ -17,13 +17,13 @@ from typing import Any
 from pgstead import deadline, debug_files, debug_log, spec
 from pgstead.errors import Interrupted, NoAnswer, SpecError, as_pgstead_error
 from pgstead.modules.build import secrets_of
-from pgstead.operations import logs
-from pgstead.operations.history import read_timeline
+from pgstead.operations.common.results import Status
+from pgstead.operations.monitoring import logs
+from pgstead.operations.planning.validate import validate
 from pgstead.operations.report.masks import masked_stack_file, without_statements
-from pgstead.operations.results import Status
 from pgstead.operations.session import Session, running_session
 from pgstead.operations.status import status
-from pgstead.operations.validate import validate
+from pgstead.operations.timeline.history import read_timeline
 from pgstead.redaction import redact, remember
 
 SECONDS = 30.0

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from pgstead.agent.common.urls import parse_url
-from pgstead.operations.logs import Line
+from pgstead.operations.monitoring.logs import Line
 from pgstead.spec.loader import written_tree
 from pgstead.spec.source import Tree
 from pgstead.spec.writer import dump

@@ -13,8 +13,8 @@ from pgstead.engine.plan import ETCD, MACHINE, Plan
 from pgstead.engine.secrets.materials import RECOVERY
 from pgstead.engine.secrets.rotation import AUTHORITIES, METRICS, PASSPHRASE
 from pgstead.membership import POOLER, LoadBalancer
-from pgstead.operations.metrics import refresh_scrape_files
-from pgstead.operations.results import Up
+from pgstead.operations.common.results import Up
+from pgstead.operations.monitoring.metrics import refresh_scrape_files
 from pgstead.operations.rotation import sessions, ssh_keys
 from pgstead.operations.session import Session
 from pgstead.spec.cluster import OWN_ROLES

@@ -35,8 +35,7 @@ from pgstead.errors import (
     StateError,
 )
 from pgstead.modules.base import Backups, Context, Edition, Facts
-from pgstead.operations import platforms
-from pgstead.operations.journal import Journal, take_over
+from pgstead.operations.common import platforms
 from pgstead.operations.session import addresses
 from pgstead.operations.session.commands import (
     DRILL,
@@ -54,6 +53,7 @@ from pgstead.operations.session.ownership import Ownership
 from pgstead.operations.session.providers import observe, real_providers
 from pgstead.operations.session.warnings import stack_warnings
 from pgstead.operations.state import applied_files
+from pgstead.operations.state.journal import Journal, take_over
 from pgstead.operations.state.location import Machines, open_stack_state
 from pgstead.platforms.base import HasHosts, SharesAddresses
 from pgstead.sentinel import service
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember
     from pgstead.modules.build import Blueprint
-    from pgstead.operations.placeholders import StandIns
+    from pgstead.operations.common.placeholders import StandIns
     from pgstead.platforms.base import Platform
     from pgstead.platforms.local import LocalPlatform
 
@@ -109,7 +109,7 @@ class Session:
     keys: KeyPlace | None = None
     """Where the encryption key is; by default in the stack's own place."""
     tried: dict[str, str] = field(default_factory=dict)
-    """Settings that `operations.preflight` has tried out, each with a warning if it could not."""
+    """Settings that `planning.preflight` has tried out, each with a warning if it could not."""
     stand_ins: StandIns | None = None
     """Placeholders for addresses that only a host or a cloud knows, for `render`."""
     lacking: MissingSoftware | None = None
@@ -119,7 +119,7 @@ class Session:
     command: str = field(default="", init=False)
     """The command that it was opened for; empty if it only reads."""
     is_measured: bool = field(default=False, init=False)
-    """Whether the machines were asked for their sizes (`operations.tuning`)."""
+    """Whether the machines were asked for their sizes (`operations.planning.tuning`)."""
     has_read_site: bool = field(default=False, init=False)
     """Whether the record of the other site is as new as it gets (`operations.sites`)."""
     is_built: bool = field(default=False, init=False, repr=False, compare=False)
@@ -477,7 +477,7 @@ class Session:
 
     @property
     def resting(self) -> Mapping[str, str]:
-        """The machines on hosts in maintenance, each with its host (`operations.maintenance`)."""
+        """The machines on hosts in maintenance, each with its host (`repairs.maintenance`)."""
         hosts, platform = self.state.maintenance(), self.platform
         if not hosts or not isinstance(platform, HasHosts):
             return {}

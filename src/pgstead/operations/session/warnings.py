@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from pgstead.clusters.postgres import spared
-from pgstead.operations import former_names
+from pgstead.operations.state import former_names
 
 if TYPE_CHECKING:
     from pgstead.operations.session import Session

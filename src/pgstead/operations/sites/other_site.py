@@ -18,8 +18,8 @@ from pgstead.engine.plan import Action, Change, Impact, Plan
 from pgstead.errors import ClientError, Interrupted, PgsteadError, Refused, StateError
 from pgstead.membership import SITE_SLOT, OtherSite
 from pgstead.modules.sites import LIMIT, PASSWORD, keep_pairing, pairing_of
-from pgstead.operations import plan as planning
-from pgstead.operations.callbacks import Asking
+from pgstead.operations.common.callbacks import Asking
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import Session
 from pgstead.operations.sites import discovery
 from pgstead.operations.sites.refusals import is_following

@@ -18,13 +18,13 @@ from pgstead.clusters.promotion import Seen, Way
 from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps, holding
 from pgstead.errors import ClientError, NotReady, Refused, SpecError
-from pgstead.operations.alerts import note_accepted_loss
-from pgstead.operations.history import run_steps
-from pgstead.operations.interruption import Tell, nobody
+from pgstead.operations.common.interruption import Tell, nobody
+from pgstead.operations.monitoring.alerts import note_accepted_loss
 from pgstead.operations.session import open_session
 from pgstead.operations.sites import differences, rejoin, source
 from pgstead.operations.sites.differences import SiteDifference
 from pgstead.operations.sites.pair import Pair, open_pair
+from pgstead.operations.timeline.history import run_steps
 
 COMMAND = "promote"
 

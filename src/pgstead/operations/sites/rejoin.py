@@ -14,7 +14,7 @@ from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.promotion import PatroniSite, Seen
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
-from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.lifecycle.power import start_servers, stop_servers
 from pgstead.operations.session import Session
 from pgstead.operations.sites.pair import Pair
 from pgstead.waiting import wait

@@ -33,13 +33,13 @@ from pgstead.engine.state.snapshot import take_snapshot
 from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NeedsPassphrase, PgsteadError, Refused, StateError
 from pgstead.operations.backups import inventory
-from pgstead.operations.patroni_release import remember_patroni
-from pgstead.operations.platforms import spare
+from pgstead.operations.common.platforms import spare
+from pgstead.operations.planning.patroni_release import remember_patroni
+from pgstead.operations.planning.tuning import measure
 from pgstead.operations.session import Session
 from pgstead.operations.state.location import sharing_of
 from pgstead.operations.state.recover_secrets import enter, recover, renewable
-from pgstead.operations.stored_state import latest, opened
-from pgstead.operations.tuning import measure
+from pgstead.operations.state.stored_state import latest, opened
 from pgstead.platforms.base import Found
 from pgstead.platforms.hosts.deployment import check_port_offset
 from pgstead.spec.hosts import HostsPlatform as HostsSettings

@@ -15,7 +15,7 @@ from pgstead.errors import StateError
 
 if TYPE_CHECKING:
     from pgstead.engine.secrets.keys import KeyPlace
-    from pgstead.operations.journal import Entry
+    from pgstead.operations.state.journal import Entry
     from pgstead.spec import Stack
 
 ENTRY = "applied-files"

@@ -20,7 +20,7 @@ from pgstead.engine.state.copies import Label, Version
 from pgstead.engine.state.sharing import LOOK_SHARE, needs_passphrase
 from pgstead.errors import NoAnswer, PgsteadError, PlatformError, StateError
 from pgstead.machine import File
-from pgstead.operations import platforms
+from pgstead.operations.common import platforms
 from pgstead.parallel import for_each
 from pgstead.platforms.base import Found, HasLabels
 from pgstead.platforms.guests.keys import MATERIAL

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from pgstead.engine.state.store import State, open_state
 from pgstead.engine.state.url import url_of
 from pgstead.errors import PgsteadError
-from pgstead.operations.platforms import require_computer
+from pgstead.operations.common.platforms import require_computer
 
 if TYPE_CHECKING:
     from pgstead import spec

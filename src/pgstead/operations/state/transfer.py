@@ -21,10 +21,10 @@ from pgstead.engine.state.export import (
 from pgstead.engine.state.lock import force_unlock, holder_of, is_free
 from pgstead.engine.state.sharing import passphrase_in_content
 from pgstead.errors import StateError
-from pgstead.operations.command_records import record_command
-from pgstead.operations.journal import Work, unreadable
 from pgstead.operations.session import open_session
+from pgstead.operations.state.journal import Work, unreadable
 from pgstead.operations.state.location import Machines, open_stack_state
+from pgstead.operations.timeline.command_records import record_command
 
 
 def export(file: Path, target: Path, passphrase_file: Path | None) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from pgstead.agent.health.finding import NOTICE, PROBLEM, Finding
-from pgstead.operations.results import Status
+from pgstead.operations.common.results import Status
 from pgstead.operations.session import Session
 
 CHECK = "stack-file"

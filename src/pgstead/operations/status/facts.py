@@ -33,9 +33,9 @@ from pgstead.deadline import Question
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
-from pgstead.operations.results import MemberStatus
+from pgstead.operations.availability.switchover import NEVER
+from pgstead.operations.common.results import MemberStatus
 from pgstead.operations.status.members import AWAY, MAINTENANCE, NO_DISK
-from pgstead.operations.switchover import NEVER
 
 _KINDS = {
     PatroniMember: PATRONI,

@@ -47,9 +47,9 @@ from pgstead.membership import (
     StandaloneServer,
     Watcher,
 )
-from pgstead.operations.disks import missing_disk
-from pgstead.operations.results import STANDBY_LEADER, MemberStatus
-from pgstead.operations.switchover import NEVER
+from pgstead.operations.availability.switchover import NEVER
+from pgstead.operations.common.results import STANDBY_LEADER, MemberStatus
+from pgstead.operations.repairs.disks import missing_disk
 
 PRIMARY = "primary"
 """HAProxy's proxy that must have exactly one server up."""

@@ -19,7 +19,7 @@ from pgstead.clusters.backups import catalog
 from pgstead.clusters.servers import every_server
 from pgstead.deadline import Question
 from pgstead.errors import NoAnswer, PgsteadError, as_pgstead_error
-from pgstead.operations.results import STANDBY_LEADER, Status
+from pgstead.operations.common.results import STANDBY_LEADER, Status
 from pgstead.operations.session import Session, running_session
 from pgstead.operations.status.waits import status_once_whole
 from pgstead.redaction import redact

@@ -20,7 +20,7 @@ from pgstead.agent.health.finding import Finding
 from pgstead.engine.state.command_lock import long_commands
 from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError, as_pgstead_error
-from pgstead.operations.results import Status
+from pgstead.operations.common.results import Status
 from pgstead.operations.session import Session, open_session, state_is_silent
 from pgstead.operations.status.report import status
 

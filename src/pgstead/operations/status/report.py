@@ -37,10 +37,10 @@ from pgstead.clusters.upgrades import versions
 from pgstead.deadline import Question
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, StandaloneServer
-from pgstead.operations import agents
-from pgstead.operations.journal import Unreadable
-from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
+from pgstead.operations.availability import agents
+from pgstead.operations.common.results import STANDBY_LEADER, MemberStatus, Status
 from pgstead.operations.session import RESTORE, Session, state_is_silent
+from pgstead.operations.state.journal import Unreadable
 from pgstead.operations.status import sentinel_events
 from pgstead.operations.status.earlier_file import for_earlier_file
 from pgstead.operations.status.facts import with_insides, writes_are_waiting
@@ -466,7 +466,7 @@ def _alerts(session: Session) -> tuple[str, tuple[Finding, ...]]:
     """A sentence about the last alert, and the problems that keep alerts from being sent."""
     if session.stack.alerts is None:
         return "", ()
-    from pgstead.operations import alerts  # noqa: PLC0415 - only for stacks that have some
+    from pgstead.operations.monitoring import alerts  # noqa: PLC0415 - only for stacks that have some
 
     return alerts.condition(session)
 

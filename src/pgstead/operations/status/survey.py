@@ -35,7 +35,8 @@ from pgstead.deadline import Question
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import Machine
 from pgstead.membership import AlertSender, EtcdMember, LoadBalancer, Watcher
-from pgstead.operations.results import MemberStatus
+from pgstead.operations.availability.switchover import view_of
+from pgstead.operations.common.results import MemberStatus
 from pgstead.operations.status.facts import (
     cluster_facts,
     failed_watchdogs,
@@ -53,7 +54,6 @@ from pgstead.operations.status.members import (
     with_power,
     with_recovery,
 )
-from pgstead.operations.switchover import view_of
 from pgstead.spec.backup import limits_by_repository
 
 _CLUSTER_SHARE = 0.4

@@ -14,7 +14,7 @@ from pgstead.clusters import condition, services, work
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.succession import read_awaited
 from pgstead.membership import PatroniMember
-from pgstead.operations.results import Status
+from pgstead.operations.common.results import Status
 from pgstead.operations.session import Session
 from pgstead.operations.status.members import AWAY
 from pgstead.operations.status.report import status

@@ -28,9 +28,9 @@ from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations.backups.preview import OpenCopy, copy_of_database, spare_copy
 from pgstead.operations.backups.restore_plan import Wanted, flush, make_plan
 from pgstead.operations.backups.take import only_target
-from pgstead.operations.command_records import record_command
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites.refusals import refuse_following
+from pgstead.operations.timeline.command_records import record_command
 from pgstead.operations.undo.result import Undone, conflicts_file
 from pgstead.operations.undo.search import locate
 from pgstead.pem_files import pem_file

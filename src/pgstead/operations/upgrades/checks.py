@@ -19,8 +19,8 @@ from pgstead.clusters.upgrades.standbys import Layout, refusals
 from pgstead.errors import MissingSoftware, Refused
 from pgstead.membership import PAUSE_SECONDS
 from pgstead.operations.backups import pgbackrest_release
-from pgstead.operations.package_sources import check_machines
-from pgstead.operations.preflight import check_start
+from pgstead.operations.planning.package_sources import check_machines
+from pgstead.operations.planning.preflight import check_start
 from pgstead.operations.upgrades.members import Members
 from pgstead.parallel import for_each
 from pgstead.waiting import waiting_for

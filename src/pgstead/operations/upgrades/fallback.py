@@ -25,12 +25,12 @@ from pgstead.engine.resource import Step, holding
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
 from pgstead.operations.backups.restore import start_standbys
 from pgstead.operations.backups.take import full_backups
-from pgstead.operations.history import run_steps
-from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.common.interruption import Tell, nobody
+from pgstead.operations.lifecycle.power import start_servers, stop_servers
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.sites.refusals import refuse_followed
 from pgstead.operations.status import await_serving
+from pgstead.operations.timeline.history import run_steps
 from pgstead.operations.upgrades.major import (
     HOLD_CLIENTS,
     NEAR,

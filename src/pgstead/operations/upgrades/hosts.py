@@ -14,16 +14,16 @@ from pgstead.agent.common.units import counted, some
 from pgstead.clusters.upgrades import versions
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Refused, SpecError
-from pgstead.operations import maintenance
-from pgstead.operations.interruption import Tell, nobody, stoppable
-from pgstead.operations.session import Session
-from pgstead.operations.shared_hosts import (
+from pgstead.operations.common.interruption import Tell, nobody, stoppable
+from pgstead.operations.repairs import maintenance
+from pgstead.operations.repairs.shared_hosts import (
     NO_OTHERS,
     OtherStacks,
     hosts_at,
     open_sessions,
     refuse_strangers,
 )
+from pgstead.operations.session import Session
 from pgstead.operations.upgrades.packages import COMMAND, PackageUpgrade, Upgraded
 from pgstead.parallel import for_each
 from pgstead.platforms.guests import packages

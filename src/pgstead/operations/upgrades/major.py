@@ -41,18 +41,18 @@ from pgstead.machine import OnChange
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.pooler.pgbouncer import SERVICE as PGBOUNCER
-from pgstead.operations import plan as planning
 from pgstead.operations.backups.places import note_upgrade
 from pgstead.operations.backups.restore import etcd_of, start_leader, start_standbys
+from pgstead.operations.common.interruption import Tell, nobody
 from pgstead.operations.connect.endpoints import for_first_write
-from pgstead.operations.first_write import FirstWrite
-from pgstead.operations.history import run_steps
-from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.lifecycle.first_write import FirstWrite
+from pgstead.operations.lifecycle.power import start_servers, stop_servers
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.sites.refusals import refuse_followed, refuse_following
+from pgstead.operations.state.stored_state import store
 from pgstead.operations.status import await_serving
-from pgstead.operations.stored_state import store
+from pgstead.operations.timeline.history import run_steps
 from pgstead.operations.upgrades.checks import Checked, Checks, copies_all, left_to_do
 from pgstead.operations.upgrades.members import Upgrading, targets
 from pgstead.parallel import for_each

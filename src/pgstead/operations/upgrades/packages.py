@@ -26,12 +26,17 @@ from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
 from pgstead.modules.patroni_server.release import TESTED
-from pgstead.operations import client_impact
-from pgstead.operations.history import run_steps
-from pgstead.operations.interruption import Tell, nobody, stoppable
+from pgstead.operations.common.interruption import Tell, nobody, stoppable
+from pgstead.operations.planning import client_impact
+from pgstead.operations.repairs.shared_hosts import (
+    NO_OTHERS,
+    OtherStacks,
+    open_sessions,
+    refuse_strangers,
+)
 from pgstead.operations.session import UPGRADE, Session
-from pgstead.operations.shared_hosts import NO_OTHERS, OtherStacks, open_sessions, refuse_strangers
 from pgstead.operations.status import look
+from pgstead.operations.timeline.history import run_steps
 from pgstead.parallel import for_each
 from pgstead.platforms.base import SharesAddresses
 from pgstead.platforms.guests import packages

@@ -10,10 +10,10 @@ import yaml
 from pgstead.certificates import Authority, make_authority, read, signed_by
 from pgstead.errors import NotReady, Refused, SpecError, StateError
 from pgstead.membership import PatroniMember
-from pgstead.operations import plan as planning
 from pgstead.operations.connect.certificate import for_operator, for_role
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 OWN = make_authority("own", "user")

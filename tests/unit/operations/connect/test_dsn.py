@@ -16,8 +16,8 @@ from pgstead.errors import SpecError
 from pgstead.membership import PatroniMember
 from pgstead.operations.connect.client_files import write_client_files
 from pgstead.operations.connect.strings import dsn
+from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 

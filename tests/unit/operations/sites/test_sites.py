@@ -14,13 +14,13 @@ from pgstead.connection import Target
 from pgstead.drivers import Driver
 from pgstead.errors import Refused, SpecError
 from pgstead.membership import SITE_SLOT, PatroniMember
-from pgstead.operations import plan
 from pgstead.operations.connect.client_files import write_client_files
 from pgstead.operations.connect.strings import dsn
-from pgstead.operations.destroy import destroy
+from pgstead.operations.lifecycle.destroy import destroy
+from pgstead.operations.lifecycle.up import up
+from pgstead.operations.planning import plan
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites import discovery, other_site
-from pgstead.operations.up import up
 from support.asking import ASKING
 
 FOLLOW = {"stack": "../east/stack.yaml"}

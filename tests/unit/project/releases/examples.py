@@ -3,8 +3,9 @@
 
 from pathlib import Path
 
-from pgstead import spec
 from pgstead.operations.validate import validate
+
+from pgstead import spec
 
 file = Path("pgstead.yaml")
 stack = spec.load(file)

@@ -1,0 +1,1 @@
+"""Who leads a cluster: switchover, failover, their agents and timings, and drills."""

@@ -1,0 +1,1 @@
+"""Repairs of a stack's etcd clusters."""

@@ -1,0 +1,1 @@
+"""Watch a stack: its alerts, metrics, logs, sessions and statements."""

@@ -1,0 +1,1 @@
+"""Work on one member, host or index, while the cluster serves."""

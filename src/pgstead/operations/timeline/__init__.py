@@ -1,0 +1,1 @@
+"""What has happened to a stack: record it, and list it."""
