@@ -84,8 +84,6 @@ nav:
   - Understand:
       - docs/guarantees.md
       - docs/agent.md
-      - docs/sentinel.md
-      - docs/timings.md
       - docs/drills.md
       - docs/security.md
       - docs/comparison.md

@@ -159,8 +159,8 @@ class HostSettings(Model):
     never_leads: bool = Field(
         False,
         description=(
-            "Whether its PostgreSQL stays a standby that never leads and never confirms writes:"
-            " for reports, or in a far room."
+            "Whether its PostgreSQL stays a standby that never leads: for reports, or in a far"
+            " room. Commits wait for it only while no other standby runs."
         ),
     )
 

@@ -1,4 +1,4 @@
-"""docs/timings.md says what the arithmetic gives."""
+"""docs/agent.md says what the arithmetic gives."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pgstead.timings.worst_case import FAULTS, outage_of_a_dead_leader, worst_ca
 
 Clock = Callable[..., Settings]
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "timings.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "agent.md"
 ROW = re.compile(r"^\| (?P<names>`[a-z-]+`.*?) \| (?P<most>[^|]+) \|", re.MULTILINE)
 SECONDS = re.compile(r"^([\d.]+) s")
 

@@ -112,7 +112,7 @@ def test_patient_clients_of_a_dead_host_wait_longer(clock: Clock) -> None:
 
 
 def test_the_manual_has_the_figures(clock: Clock) -> None:
-    page = Path(__file__).resolve().parents[3] / "docs" / "timings.md"
+    page = Path(__file__).resolve().parents[3] / "docs" / "agent.md"
     chapter = page.read_text(encoding="utf-8").split("## Fast failover")[1].split("\n## ")[0]
     settings = replace(clock(), client=DSN)
     columns = [with_agents(settings, shares_hosts=one) for one in (True, False)]

@@ -68,8 +68,7 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
         raise SpecError(
             "a sentinel needs exactly one Patroni cluster with several members and an etcd user"
             f" {service.NAME!r}; this stack has {len(found)}",
-            hint="`cluster:` has that user, unless `sentinel: {enabled: false}`;"
-            " see docs/sentinel.md",
+            hint="`cluster:` has that user, unless `sentinel: {enabled: false}`; see docs/agent.md",
         )
     me = name_of_this() if len(found) == 1 else ""
 
