@@ -19,6 +19,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import psutil
 import psycopg
 import pytest
 from psycopg import conninfo
@@ -30,7 +31,6 @@ from pgstead.machine import Machine, Service, binary, path, replace_tokens
 from pgstead.membership import EtcdMember, LoadBalancer, StandaloneServer
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.platforms.local import processes
 from pgstead.run import run
 from pgstead.spec import loads
 from pgstead.waiting import wait
@@ -437,8 +437,8 @@ def test_the_holder_of_the_leader_key_gets_sessions_only_once_it_is_promoted(
 
 def _reloaded(haproxy: subprocess.Popen[bytes]) -> set[int]:
     """Have it read its files again; gives the workers from before, which keep their sessions."""
+    wait(lambda: _master_answers(haproxy), deadline=SECONDS, what="an answer of the master")
     workers = _children(haproxy.pid)
-    _hears(haproxy.pid, signal.SIGUSR2)
     haproxy.send_signal(signal.SIGUSR2)
     wait(
         lambda: _children(haproxy.pid) > workers,
@@ -455,9 +455,10 @@ def test_sessions_from_before_reloads_end_when_their_server_is_demoted(ground: P
         member = opened.enter_context(_member(machines["postgres-1"]))
         haproxy = opened.enter_context(laid.running())
         _passes(laid)
-        sessions = []
+        sessions, workers = [], set()
         for _ in range(3):
-            session = _session(laid.machine.address, 5432)
+            (newest,) = _children(haproxy.pid) - workers
+            session = _session_at(newest, laid.machine.address)
             sessions.append(opened.enter_context(closing(session)))
             workers = _reloaded(haproxy)
         assert len(workers) == 3
@@ -500,11 +501,31 @@ def test_a_reload_does_not_take_all_servers_for_up(ground: Path) -> None:
         assert standby.sessions == before
 
 
-def _hears(pid: int, number: int) -> None:
-    """HAProxy's master serves a moment before it hears signals; the platform waits alike."""
-    process = processes.find(pid)
-    assert process is not None
-    wait(lambda: processes.catches(process, number), deadline=SECONDS, what="an ear for signals")
+def _master_answers(haproxy: subprocess.Popen[bytes]) -> bool:
+    """The master misses signals while it executes itself again, after each start of a worker."""
+    assert isinstance(haproxy.args, list)
+    place = haproxy.args[haproxy.args.index("-S") + 1].partition(",")[0]
+    with suppress(OSError), closing(socket.socket(socket.AF_UNIX)) as client:
+        client.settimeout(SECONDS)
+        client.connect(place)
+        client.sendall(b"show version\n")
+        return bool(client.recv(1))
+    return False
+
+
+def _session_at(worker: int, address: str) -> socket.socket:
+    """An old worker still accepts sessions for a moment after a new one has started."""
+
+    def accepted() -> socket.socket | None:
+        session = _session(address, 5432)
+        if session.getsockname() in {
+            connection.raddr for connection in psutil.Process(worker).net_connections()
+        }:
+            return session
+        session.close()
+        return None
+
+    return wait(accepted, deadline=SECONDS, what=f"a session at the worker {worker}")
 
 
 def _children(process: int) -> set[int]:
