@@ -31,7 +31,9 @@ LIMITS: Mapping[str, float] = {
     "postgres-killed": 2.5,
     "leader-dead": 5,
     "leader-frozen": 8,
-    "bulk-load": 29,  # a standby may have to start again: docs/drills.md
+    # PostgreSQL 15 can restart a standby with a PANIC ("invalid contrecord length") if the last
+    # record that it received crosses the end of a WAL segment.
+    "bulk-load": 29,
     "bulk-load-frozen": 29,
     "switchover": 2.5,
     "synchronous-standby-dead": 0,
