@@ -141,7 +141,18 @@ def _passfile(session: Session, role: Role) -> Path:
 
 def reachable(session: Session) -> dict[Target, Connection]:
     """The connections for applications, or none without exactly one PostgreSQL."""
-    return {target: by_name(session, one) for target, one in _if_any(session).items()}
+    return {
+        target: by_name(session, connection)
+        for target, connection in _if_any(session).items()
+        if not is_refused_by_pooler(session, connection)
+    }
+
+
+def is_refused_by_pooler(session: Session, connection: Connection) -> bool:
+    """The pooler lets no superuser in, and a stack without databases has no other role."""
+    _, access, _, _ = _postgres(session.machines)
+    superusers = {access.superuser.name, *(role.name for role in access.roles if role.superuser)}
+    return connection.endpoint.pooled and connection.role in superusers
 
 
 def _if_any(session: Session) -> dict[Target, Connection]:

@@ -10,7 +10,12 @@ from pgstead.drivers import Driver, advice, connection_string
 from pgstead.errors import SpecError
 from pgstead.modules.sites import pairing_of
 from pgstead.operations.connect.access import refusals
-from pgstead.operations.connect.endpoints import by_name, chosen, with_both_sites
+from pgstead.operations.connect.endpoints import (
+    by_name,
+    chosen,
+    is_refused_by_pooler,
+    with_both_sites,
+)
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites.discovery import open_other
 from pgstead.operations.sites.refusals import is_following
@@ -85,6 +90,7 @@ def dsn_with_advice(
         warnings: tuple[str, ...] = ()
         if direct and check:
             warnings = direct_warnings(session, found, client, both_sites=both_sites)
+        notes: tuple[str, ...] = (_NOT_POOLED,) if is_refused_by_pooler(session, found) else ()
         is_paired = bool((other := pairing_of(session.materials).other) and other.stack_id)
         hosts = {one.address for one in session.machines}
         several = len(found.endpoint.hosts) > 1 or (
@@ -95,7 +101,6 @@ def dsn_with_advice(
             f"the password of {found.role} has a line break, which a passfile cannot hold",
             hint="add --with-password, or remove the line break: YAML's `|` adds one at the end",
         )
-    notes: tuple[str, ...] = (_NOT_POOLED,) if admin and target is Target.POOLED else ()
     if is_paired and not both_sites and target in (Target.PRIMARY, Target.POOLED):
         notes += (_ONE_SITE,)
     if direct and client is None:

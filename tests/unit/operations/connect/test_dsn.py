@@ -15,7 +15,8 @@ from pgstead.drivers import Driver
 from pgstead.errors import SpecError
 from pgstead.membership import PatroniMember
 from pgstead.operations.connect.client_files import write_client_files
-from pgstead.operations.connect.strings import dsn
+from pgstead.operations.connect.endpoints import connections, is_refused_by_pooler
+from pgstead.operations.connect.strings import dsn, dsn_with_advice
 from pgstead.operations.lifecycle.up import up
 from pgstead.operations.session import open_session
 from support.asking import ASKING
@@ -66,6 +67,16 @@ def test_it_names_the_load_balancers_or_their_virtual_address(
         assert (read["host"], read["port"]) == expected
     with open_session(file) as session:
         assert not [warning for warning in session.warnings if "certificate_names" in warning]
+
+
+def test_a_superuser_is_not_sent_to_the_pooler(tmp_path: Path) -> None:
+    file = brought_up(tmp_path, "pooler: {}")
+    with open_session(file) as session:
+        for admin, expected in ((False, []), (True, [Target.POOLED])):
+            found = connections(session, admin=admin).items()
+            assert [way for way, each in found if is_refused_by_pooler(session, each)] == expected
+    printed = dsn_with_advice(file, Target.POOLED, admin=True, with_password=False)
+    assert "The pooler lets no superuser in: leave out --pooled." in printed.advice
 
 
 def test_a_direct_string_names_the_members_and_has_timeouts(tmp_path: Path) -> None:
