@@ -1,4 +1,4 @@
-"""Applications with real drivers, each made of its snippets in docs/connecting.md.
+"""Applications with real drivers, each made of its code in docs/connecting.md and examples/retry.
 
 An application reads one statement from each line, and answers `ok VALUE` or `error REASON`. It
 keeps its connection between statements, and connects again after an error. The line
@@ -25,6 +25,7 @@ from support.stack import Stack
 
 HERE = Path(__file__).parent
 MANUAL = HERE.parents[2] / "docs/connecting.md"
+RETRIES = HERE.parents[2] / "examples/retry"
 JAR = Path("/usr/share/java/postgresql.jar")
 OLD_MODULES, MODULES = (
     Path(sys.prefix, "node-pg", one, "node_modules") for one in ("8.8.0", "8.23.1")
@@ -39,6 +40,15 @@ HEADINGS = {
     "jdbc": "JDBC",
 }
 """The heading of each driver's snippet, by the word after `--for`."""
+
+RETRY_FILES = {
+    "sqlalchemy": "with_sqlalchemy.py",
+    "django": "with_django.py",
+    "asyncpg": "with_asyncpg.py",
+    "node": "with_pg.js",
+    "jdbc": "with_jdbc.java",
+}
+"""psycopg's retry is on the page itself."""
 
 DRIVERS = tuple(HEADINGS)
 OF_SEVERAL_HOSTS = tuple(driver for driver in DRIVERS if driver != "node")
@@ -89,9 +99,15 @@ def snippet(driver: str) -> str:
     return code_below(HEADINGS[driver])
 
 
+def _retry(driver: str) -> str:
+    if driver == "libpq":
+        return code_below("Retry with psycopg")
+    return (RETRIES / RETRY_FILES[driver]).read_text()
+
+
 def _command(driver: str, folder: Path) -> list[str]:
     retries = ("libpq", driver) if driver in ("sqlalchemy", "django") else (driver,)
-    code = snippet(driver) + "".join(code_below(f"Retry with {HEADINGS[name]}") for name in retries)
+    code = snippet(driver) + "".join(map(_retry, retries))
     if driver == "node":
         if not (shutil.which("node") and (MODULES / "pg").is_dir()):
             pytest.skip("node or its package pg is missing: run `make dev`")
