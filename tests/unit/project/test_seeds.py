@@ -206,10 +206,11 @@ def test_defaults_are_those_of_old(module: str) -> None:
 
 @pytest.mark.parametrize("module", VARIABLES)
 def test_every_variable_has_a_row(module: str, project: Path) -> None:
-    text = (project / "docs" / "terraform.md").read_text("utf-8")
-    table = text.split(f"\n## `{module}`\n")[1].split("\n## ")[0]
-    rows = re.findall(r"^\| `([^`]+)` \| .+ \|$", table, re.MULTILINE)
-    assert sorted(rows) == sorted(set(VARIABLES[module].split()))
+    text = (project / "docs" / "modules.md").read_text("utf-8")
+    rows = re.findall(r"^\| `(?:[^`]+\.)?(\w+)` \| (.+) \|$", text, re.MULTILINE)
+    for name in VARIABLES[module].split():
+        key, meaning = name.rpartition(".")[2], _field(module, name).description
+        assert any(found == key and meaning in cells for found, cells in rows), name
 
 
 # -- the effects

@@ -81,7 +81,8 @@ class OpenstackEtcdServer(CloudServer, SystemVariables, DataDisk, Issuing):
         min_length=1, description="Existing key pair whose key may log in, besides pgstead's own."
     )
     etcd_version: EtcdVersion = Field(
-        default="v3.4.15", description="Release of etcd to install from GitHub."
+        default="v3.4.15",
+        description="Release of etcd to install from GitHub, checked against its checksums there.",
     )
     etcd_download: Download | None = Field(
         default=None, description="An archive of etcd to install instead of that release."
