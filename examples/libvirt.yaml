@@ -1,4 +1,5 @@
 # The quickstart's cluster on virtual machines: `pgstead up examples/libvirt.yaml`
+# This platform is experimental: see docs/tested.md.
 # `pgstead doctor` says what the hosts need; `pgstead image build` makes an image.
 name: shop
 platform:

@@ -1,4 +1,5 @@
 # The quickstart's cluster on servers of an OpenStack cloud: `pgstead up examples/openstack.yaml`
+# This platform is experimental: see docs/tested.md.
 # `pgstead doctor examples/openstack.yaml` looks at credentials, names and quotas.
 name: shop
 platform:

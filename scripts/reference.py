@@ -263,7 +263,10 @@ def _plain_value(value: Any) -> Any:
 
 def table(model: type[BaseModel], links: Links | None = None, told: Collection[type] = ()) -> str:
     """A model's keys as a Markdown table, those that are required first."""
-    found = [key for key in keys(model, links, told) if key.name != "source"]  # the title says it
+    from pgstead.modules.registry import MODELS  # noqa: PLC0415
+
+    in_title = "source" if model in MODELS.values() else None
+    found = [key for key in keys(model, links, told) if key.name != in_title]
     required = {key.name for key in found if key.default == REQUIRED}
     found.sort(key=lambda key: re.split(r"[.\[]", key.name)[0] not in required)
     rows = [

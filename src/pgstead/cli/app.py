@@ -152,7 +152,11 @@ def _with_all_commands() -> typer.Typer:
     made = typer.Typer(
         name="pgstead",
         cls=Group,
-        help="Highly available PostgreSQL on your own machines.",
+        help=(
+            "Highly available PostgreSQL on your own machines.\n\n"
+            "Begin with `pgstead init`, which writes a stack file and names the next steps."
+            " The manual is in pgstead's repository, and begins at docs/index.md."
+        ),
         no_args_is_help=True,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,

@@ -30,7 +30,10 @@ def init(
         Path, typer.Argument(metavar="[FILE]", help="The file to write.", show_default=True)
     ] = DEFAULT_FILE,
     *,
-    platform: Annotated[Kind, typer.Option(help="Where the servers will run.")] = _USUAL,
+    platform: Annotated[
+        Kind,
+        typer.Option(help="Where the servers will run; libvirt and openstack are experimental."),
+    ] = _USUAL,
     force: Annotated[bool, typer.Option("--force", help="Overwrite the file.")] = False,
 ) -> None:
     """Write a first stack file, with comments.

@@ -160,7 +160,7 @@ class HostSettings(Model):
         False,
         description=(
             "Whether its PostgreSQL stays a standby that never leads: for reports, or in a far"
-            " room. It confirms writes only if replication is strict and no other standby runs."
+            " room. Commits wait for it only while no other standby runs."
         ),
     )
 

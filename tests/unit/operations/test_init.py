@@ -10,7 +10,7 @@ from pgstead.cli.image import DEFAULT_IMAGE
 from pgstead.errors import SpecError
 from pgstead.operations.lifecycle.init import Kind, init, name_for, stack_text
 
-KINDS: tuple[Kind, ...] = ("local", "libvirt", "openstack")
+KINDS: tuple[Kind, ...] = ("local", "hosts", "libvirt", "openstack")
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -28,7 +28,7 @@ def test_its_examples_validate(tmp_path: Path, kind: Kind) -> None:
     assert examples >= 2
     if kind == "libvirt":
         text = text.replace("  uri: qemu:///system\n", "")
-    spec.loads(text, folder=tmp_path)
+    spec.loads(text, folder=tmp_path, environ={"S3_KEY": "key", "S3_SECRET": "secret"})
 
 
 def test_for_virtual_machines_it_takes_the_image_that_pgstead_builds() -> None:

@@ -111,7 +111,9 @@ class Authentication(Model):
 class InitialMember(Model):
     """A member that is there from the start."""
 
-    name: HostName = Field(description="Name of the member: its module's `name`, without a namespace.")
+    name: HostName = Field(
+        description="Name of the member: its module's `name`, without a namespace."
+    )
     ip: AnyAddress = Field(description="Address of the member.")
 
 

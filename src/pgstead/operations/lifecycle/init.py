@@ -43,8 +43,21 @@ _TIMINGS = """\
   #timings: {stall: 3}
 """
 
+_BACKUP = """\
+# backups, and restores to any moment; a shared folder or SFTP can replace S3
+#backup:
+  #at: "02:00"
+  #time_zone: UTC
+  #repository:
+    #s3:
+      #bucket: backups
+      #endpoint: https://s3.example.org
+      #key: ${env:S3_KEY}
+      #secret: ${env:S3_SECRET}
+"""
+
 _LOCAL = """\
-# A highly available PostgreSQL on this machine.
+# A PostgreSQL cluster on this machine, for trials and tests: all of it fails with the machine.
 # `pgstead up` starts it; after a change in this file, `pgstead up` applies the change.
 # Lines that begin with # and no space are examples: remove the # to use them.
 name: NAME
@@ -71,6 +84,7 @@ CLUSTER
 
 _HOSTS = """\
 # A highly available PostgreSQL on three hosts that exist already, with Debian 12 or 13.
+# This is the best tested platform, though only in a lab, with containers as hosts.
 # `pgstead doctor FILE` checks the hosts; `pgstead up` sets everything up, and applies changes.
 # Lines that begin with # and no space are examples: remove the # to use them.
 name: NAME
@@ -86,8 +100,7 @@ platform:
   # where everything is on the hosts, data too
   #folder: /var/lib/pgstead
 
-# backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
-#backup: {repository: {folder: /srv/backups}, at: "02:00", time_zone: UTC}
+BACKUP
 
 # where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
@@ -100,11 +113,17 @@ CLUSTER
   etcd: {members: 3}
 
   # one on each host connects every session to the server that can write
-  load_balancer: {members: 3}
+  load_balancer:
+    members: 3
+    # recommended: a free address in the hosts' network, with which clients leave a frozen host
+    #virtual_ip: 10.0.0.100
+    # a connection pooler, whose clients stay connected in a switchover
+    #pooler: {}
 """
 
 _LIBVIRT = """\
 # A highly available PostgreSQL on virtual machines.
+# This platform is experimental: it was tested with emulated machines, and never with KVM.
 # `pgstead doctor FILE` checks the host; `pgstead up` makes the machines, and applies changes.
 # Lines that begin with # and no space are examples: remove the # to use them.
 name: NAME
@@ -131,8 +150,7 @@ platform:
   #dns_servers: [10.0.0.1]
   admin: {user: admin}
 
-# backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
-#backup: {repository: {folder: /srv/backups}, at: "02:00", time_zone: UTC}
+BACKUP
 
 # where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
@@ -156,6 +174,7 @@ CLUSTER
 
 _OPENSTACK = """\
 # A highly available PostgreSQL on servers of an OpenStack cloud.
+# This platform is experimental: it was tested in a lab, and never in a real cloud.
 # `pgstead doctor FILE` checks login, names and quotas; `pgstead up` makes the servers, and applies
 # later changes.
 # Lines that begin with # and no space are examples: remove the # to use them.
@@ -175,8 +194,7 @@ platform:
   allowed_networks: [10.0.0.0/8]
   admin: {user: admin}
 
-# backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
-#backup: {repository: {folder: /srv/backups}, at: "02:00", time_zone: UTC}
+BACKUP
 
 # where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
@@ -220,7 +238,7 @@ def init(file: Path, kind: Kind, *, overwrite: bool = False) -> None:
 def stack_text(kind: Kind, name: str) -> str:
     version, agent, timings = ("", "", "") if kind == "local" else (_VERSION, _AGENT, _TIMINGS)
     cluster = _CLUSTER.replace("VERSION\n", version).replace("AGENT\n", agent)
-    text = _TEXTS[kind].replace("CLUSTER\n", cluster, 1) + timings
+    text = _TEXTS[kind].replace("CLUSTER\n", cluster, 1).replace("BACKUP\n", _BACKUP) + timings
     if not is_linux():
         text = text.replace("uri: qemu:///system", "uri: qemu+ssh://root@kvm.example.org/system")
     return text.replace("name: NAME", f"name: {name}").replace("pgstead-NAME", f"pgstead-{name}")
