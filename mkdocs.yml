@@ -38,6 +38,8 @@ nav:
       - docs/concepts.md
       - docs/production.md
       - docs/connecting.md
+      - Moving an existing cluster in: docs/import.md
+      - FAQ: docs/faq.md
   - Platforms:
       - docs/hosts.md
       - docs/shared-hosts.md
@@ -64,9 +66,8 @@ nav:
       - docs/undo.md
       - docs/restore.md
       - docs/staging.md
-      - docs/upgrades.md
+      - Upgrading PostgreSQL: docs/upgrades.md
       - docs/os-upgrade.md
-      - docs/import.md
       - docs/second-site.md
       - docs/state.md
       - docs/pipeline.md

@@ -25,6 +25,7 @@ SEARCH = {
     "ARCHITECTURE.md": {"boost": 0.2},
     "CONTRIBUTING.md": {"boost": 0.2},
     "docs/index.md": {"boost": 0.2},
+    "docs/faq.md": {"boost": 0.3},
     "docs/stack-file.md": {"boost": 0.5},
     "docs/modules.md": {"boost": 0.3},
     "docs/terraform.md": {"boost": 0.3},

@@ -1,6 +1,7 @@
 """Links between the README and the docs lead somewhere."""
 
 import re
+import tomllib
 from pathlib import Path
 
 CODE = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
@@ -30,3 +31,8 @@ def test_the_index_lists_every_page(project: Path) -> None:
     index = (project / "docs/index.md").read_text()
     pages = {page.name for page in project.glob("docs/*.md")}
     assert {page for page in pages if f"({page})" not in index} == {"index.md"}
+
+
+def test_the_index_names_the_current_version(project: Path) -> None:
+    version = tomllib.loads((project / "pyproject.toml").read_text())["project"]["version"]
+    assert f"version {version}." in (project / "docs/index.md").read_text()
