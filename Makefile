@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs site package bench drill planned picture lock clean
+.PHONY: help demo run tools dev test slow servers production virtual exhaustive machines lowest full again lint unit docs site package bench drill planned picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
@@ -36,13 +36,16 @@ demo: ## install what is missing and start a cluster on this machine
 run: ## install what pgstead needs
 	@scripts/setup.sh run
 
-dev: ## install what the tests need
+tools: ## install what `make test` needs
+	@scripts/setup.sh tools
+
+dev: ## install what all tests need
 	@scripts/setup.sh dev
 
 test: lint ## linters, types, the manual, the fast tests, and the life of one real cluster
-	$(PYTEST) $(PARALLEL) -m '(not real or quick) and not exhaustive'
+	$(PYTEST) $(PARALLEL) -m '(not (real or slow) or quick) and not exhaustive'
 
-lint: dev ## ruff, mypy, shellcheck
+lint: tools ## ruff, mypy, shellcheck
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
@@ -51,7 +54,10 @@ lint: dev ## ruff, mypy, shellcheck
 	else echo "shellcheck is not installed: shell scripts are only parsed"; \
 	for file in $(SHELL_FILES); do bash -n "$$file" || exit 1; done; fi
 
-unit: dev ## only the tests without servers
+slow: dev ## the tests without servers that `make test` leaves out
+	$(PYTEST) $(PARALLEL) -m 'slow and not (real or exhaustive)'
+
+unit: dev ## only the tests without servers, fast and slow
 	$(PYTEST) $(PARALLEL) -m 'not real and not exhaustive'
 
 servers: dev ## most features with real servers, also on three hosts and on OpenStack
@@ -78,18 +84,18 @@ lowest: dev ## the oldest dependencies that pyproject.toml allows: some fast tes
 	$(VENV)/lowest/bin/pip install --quiet --use-pep517 --requirement $(VENV)/lowest/wanted --editable .
 	$(subst $(BIN),$(VENV)/lowest/bin,$(PYTEST)) $(PARALLEL) $(WITH_LOWEST)
 
-full: test servers production exhaustive machines lowest package ## all tests
+full: test slow servers production exhaustive machines lowest package ## all tests
 
-again: dev ## repeat the known flaky tests that have just failed, one after another
+again: tools ## repeat the known flaky tests that have just failed, one after another
 	@test -s build/again.txt || { echo "no test can be repeated: see the failures above"; exit 1; }
 	@sed 's/^/REPEATED: /' build/again.txt
 	$(PYTEST) @build/again.txt
 
-docs: dev ## generate the reference pages of the commands and of the stack file
+docs: tools ## generate the reference pages of the commands and of the stack file
 	$(BIN)/python scripts/command_reference.py
 	$(BIN)/python scripts/reference.py
 
-site: dev ## build the manual: open build/site/index.html in a browser
+site: tools ## build the manual: open build/site/index.html in a browser
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
 package: run ## build the sdist and from it the wheel into dist/, and try the wheel in a new environment

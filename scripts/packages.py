@@ -1,4 +1,7 @@
-"""Print the Debian packages that tests lack beyond what `up` needs, one a line."""
+"""Print the Debian packages that tests lack beyond what `up` needs, one a line.
+
+With the argument `tools`, print only those that `make test` lacks.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +13,31 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "src"))
 
 from pgstead.programs import OF_A_HOST, OF_AN_IMAGE, SSH, missing
 
-OF_TESTS = {
+OF_FAST_TESTS = {
+    **SSH,
+    "shellcheck": "shellcheck",
     "virsh": "libvirt-clients",
     "xmllint": "libxml2-utils",  # virt-xml-validate calls it
+    "ip": "iproute2",
+    "mkfs.xfs": "xfsprogs",
+    "/usr/share/i18n/locales/de_LU": "locales",
+    "cc": "gcc",
+    "pkg-config": "pkg-config",
+    "/usr/include/libvirt/libvirt.h": "libvirt-dev",
+    f"{sysconfig.get_path('include')}/Python.h": f"python{sysconfig.get_python_version()}-dev",
+}
+"""A file or a program of each package that `make test` needs."""
+
+OF_TESTS = {
+    **OF_FAST_TESTS,
+    **OF_A_HOST,
+    **OF_AN_IMAGE,
     "/usr/lib/libvirt/libvirt_lxc": "libvirt-daemon-driver-lxc",
     "/usr/share/OVMF/OVMF_CODE_4M.fd": "ovmf",
     "/usr/sbin/sshd": "openssh-server",
-    "ip": "iproute2",
     "cloud-init": "cloud-init",
     "chromium": "chromium",
-    "mkfs.xfs": "xfsprogs",
     "pgbouncer": "pgbouncer",
-    "shellcheck": "shellcheck",
     "strace": "strace",
     "node": "nodejs",
     "npm": "npm",
@@ -31,14 +47,9 @@ OF_TESTS = {
     "/usr/lib/podman/netavark": "netavark",  # only recommended by podman
     "crun": "crun",
     "docker-registry": "docker-registry",
-    "/usr/share/i18n/locales/de_LU": "locales",
-    "cc": "gcc",
-    "pkg-config": "pkg-config",
-    "/usr/include/libvirt/libvirt.h": "libvirt-dev",
-    f"{sysconfig.get_path('include')}/Python.h": f"python{sysconfig.get_python_version()}-dev",
     "/usr/share/python-wheels": "python3-venv",  # for OpenStack's services
 }
-"""A file or a program of each package."""
+"""What the other tests need besides."""
 
 
 def extensions() -> dict[str, str]:
@@ -53,5 +64,5 @@ def extensions() -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    lacking = missing({**OF_A_HOST, **OF_AN_IMAGE, **SSH, **OF_TESTS, **extensions()})
+    lacking = missing(OF_FAST_TESTS if sys.argv[1:] == ["tools"] else OF_TESTS | extensions())
     print("\n".join(sorted(set(lacking.values()))))

@@ -4,7 +4,8 @@
 #
 #   setup.sh path   prints where the virtual environment is, or would be
 #   setup.sh run    what `pgstead up` needs
-#   setup.sh dev    the same, and what the tests need: for virtual machines too, where it can
+#   setup.sh tools  the same, and what `make test` needs
+#   setup.sh dev    the same, and what all tests need: for virtual machines too, where it can
 #                   be installed; tests that lack something are skipped, and say what
 set -euo pipefail
 umask 022 # the servers' unprivileged user must be able to read the interpreter
@@ -62,10 +63,10 @@ missing_packages() {
     "$python" -c 'import ensurepip' 2>/dev/null || echo "${python##*/}-venv"
 }
 
-# What tests with virtual machines and containers lack.
-virtual_packages() {
+# test_packages KIND: what the tests of `tools` or `dev` lack.
+test_packages() {
     [[ $(uname -m) == x86_64 ]] && command -v apt-get >/dev/null || return 0
-    "$python" "$root/scripts/packages.py"
+    "$python" "$root/scripts/packages.py" "$1"
 }
 
 # Prints the words to put before a command that needs root; fails when there are none.
@@ -93,10 +94,10 @@ apt_install() {
         "${packages[@]}" </dev/null >&2
 }
 
-# install_packages WORDS: installs what `WORDS_packages` prints.
+# install_packages WORD [KIND]: installs what `WORD_packages` prints.
 install_packages() {
     local -a packages become
-    read -r -d '' -a packages < <("$1_packages") || true
+    read -r -d '' -a packages < <("$1_packages" "${@:2}") || true
     ((${#packages[@]})) || return 0
     if ! command -v apt-get >/dev/null; then
         say "missing: ${packages[*]} (this machine has no apt-get; install them by its own means)"
@@ -248,17 +249,18 @@ install_openstack() {
 main() {
     venv=$(venv_path)
     [[ $1 != path ]] || { echo "$venv" && return; }
-    [[ $1 == run || $1 == dev ]] || die "unknown: $1" "setup.sh path, run or dev"
+    [[ $1 =~ ^(run|tools|dev)$ ]] || die "unknown: $1" "setup.sh path, run, tools or dev"
     python_version=$(<"$root/.python-version")
     python=$(find_python) ||
         die "the PATH has no Python $python_version or newer that an unprivileged user can run" \
             "docs/install.md says how to get it"
     install_packages missing
-    install_venv "$1"
+    install_venv "${1/tools/dev}"
     compile_sources
-    [[ $1 == dev ]] || return 0
-    install_packages virtual || say "tests with virtual machines are skipped where they lack something"
+    [[ $1 != run ]] || return 0
+    install_packages test "$1" || say "tests are skipped where they lack something"
     install_bindings
+    [[ $1 == dev ]] || return 0
     install_alertmanager
     { install_s3 && install_newer_postgresql; } &
     { install_prometheus && install_node_pg; } &

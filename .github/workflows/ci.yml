@@ -26,8 +26,8 @@ jobs:
       matrix:
         target: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
-          && '["test", "servers", "production", "virtual"]'
-          || '["test", "servers", "production", "exhaustive", "machines", "lowest"]') }}
+          && '["test", "slow", "servers", "production", "virtual"]'
+          || '["test", "slow", "servers", "production", "exhaustive", "machines", "lowest"]') }}
     # The tests need Debian's packages, and root to start containers and virtual machines.
     container:
       image: debian:12
@@ -35,7 +35,7 @@ jobs:
     env:
       LANG: C.UTF-8
       # As in .ci/run. Some tests that only `make full` has may be skipped.
-      TEST_OPTIONS: ${{ contains('test servers production virtual', matrix.target) && '--listed-skips-only' || '' }}
+      TEST_OPTIONS: ${{ contains('test slow servers production virtual', matrix.target) && '--listed-skips-only' || '' }}
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v5
@@ -50,7 +50,7 @@ jobs:
       - run: &python |
           micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
           ln -s /opt/python/bin/python3.*[0-9] /usr/local/bin/
-      - run: make ${{ matrix.target }}
+      - run: make dev ${{ matrix.target }} # with the whole set-up, no test is skipped
       - uses: actions/upload-artifact@v4
         if: always()
         with:

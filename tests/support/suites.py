@@ -18,7 +18,7 @@ from xdist.scheduler import LoadScopeScheduling
 from support import exemptions
 from support.features import FEATURES, features_of
 
-QUICK = "(not real or quick) and not exhaustive"
+QUICK = "(not (real or slow) or quick) and not exhaustive"
 """The tests of `make test`, and of a bare `pytest`."""
 
 OFTEN_WAITING = (

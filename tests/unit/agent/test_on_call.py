@@ -102,6 +102,7 @@ def test_the_shared_file_never_changes(on_hosts: dict[str, Machine]) -> None:
     assert zlib.crc32(text.encode()) == 2509330115
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backup", [False, True])
 def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool) -> None:
     stack = stack_of(CLOUD, **({"backup": {"repository": {"folder": "/b"}}} if backup else {}))
@@ -280,6 +281,7 @@ def test_everything_after_the_command_is_the_tools() -> None:
             parse(words)
 
 
+@pytest.mark.slow
 def test_a_section_that_hangs_is_a_problem_and_holds_neither_the_command_nor_its_output(
     tmp_path: Path,
 ) -> None:

@@ -15,6 +15,8 @@ from pgstead.agent import _joining, _package
 from pgstead.agent.files import package_folder
 from pgstead.agent.files.package_folder import installed, pack, version_of
 
+pytestmark = pytest.mark.slow
+
 MAIN = "pgstead/agent/shop/main.py"
 
 

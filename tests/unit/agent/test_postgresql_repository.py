@@ -19,9 +19,12 @@ from pgstead.run import run
 from pgstead.spec.postgresql_mirror import PostgresqlMirror
 from support.apt_repository import Repository, repository
 
-pytestmark = pytest.mark.skipif(
-    not (shutil.which("apt-get") and shutil.which("gpg")), reason="needs apt-get and gpg"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not (shutil.which("apt-get") and shutil.which("gpg")), reason="needs apt-get and gpg"
+    ),
+]
 
 ORIGINAL = (program.URL, program.KEY)
 ADDRESS = "127.99.0.18"

@@ -111,6 +111,7 @@ def alike(text: str) -> str:
     return re.sub(r"\d+", "0", text)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("shellcheck"), reason="shellcheck is not installed")
 def test_shellcheck_accepts_every_script(rendered: dict[str, str], tmp_path: Path) -> None:
     included = {
@@ -155,6 +156,7 @@ def test_python_programs_need_only_the_standard_library_of_3_9(name: str) -> Non
     assert {one.partition(".")[0] for one in modules} <= sys.stdlib_module_names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [name for name in names("[!_]*.py") if '"__main__"' in (AGENT / name).read_text()]
 )

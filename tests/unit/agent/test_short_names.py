@@ -5,8 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from types import CodeType
 
+import pytest
+
 from pgstead.agent import _joining
 from pgstead.agent._package import text_of, with_imports
+
+pytestmark = pytest.mark.slow
 
 PROGRAMS = (
     *("failover/watch.py", "failover/readiness.py", "alerts/task.py", "backups/main.py"),

@@ -426,6 +426,7 @@ def test_without_etcd_one_of_three_tells_and_the_next_goes_on(world: World) -> N
     assert world.news() == ["over db-1", "over etcd-1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", HOSTS)
 @pytest.mark.parametrize("heard", [True, False])
 def test_a_host_that_is_cut_off_says_one_thing_at_most(
@@ -708,6 +709,7 @@ def test_a_test_is_sent_once_and_only_to_the_recipient_that_is_meant(world: Worl
     assert (world.news(), "outdated" in world.notes.test) == ([], True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_whatever_happens_each_problem_begins_once_and_ends_once(world: World, seed: int) -> None:
     """Faults come and go; one host at least stays, and it has seen the last change."""

@@ -23,6 +23,8 @@ from pgstead.operations.session import open_session
 from pgstead.platforms.memory import VERSIONS, MemoryPlatform
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 CA, USAGE = "basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"
 NO_IDENTIFIERS = ("subjectKeyIdentifier=none", "authorityKeyIdentifier=none")
 ECDSA = ("ec", "-pkeyopt", "ec_paramgen_curve:P-256")

@@ -216,6 +216,7 @@ def test_an_alerts_command_gets_its_text_and_gives_its_exit_code() -> None:
         delivery.deliver(delivery.Recipient("echo no; exit 3"), "mac", message)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("darwin")
 @pytest.mark.parametrize(("trap", "code"), [("", TIMED_OUT), ("trap '' TERM;", -signal.SIGKILL)])
 def test_a_time_limit_ends_what_the_command_has_started(trap: str, code: int) -> None:

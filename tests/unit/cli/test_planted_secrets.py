@@ -37,6 +37,8 @@ from support.planted_secrets import (
 )
 from support.stack import Stack
 
+pytestmark = pytest.mark.slow
+
 PLACES = list(places())
 
 NOT_PLANTED = {

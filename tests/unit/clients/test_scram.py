@@ -31,6 +31,7 @@ ODD = "aA1 u\u0308ü\xa0\xad\u200b\u2168\u0340\u05d0\u0627\u1100\u1161\U0002f868
 """Characters that SASLprep maps, drops, composes or prohibits, and some of either direction."""
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.text(ODD, min_size=1, max_size=3) | st.text(min_size=1).filter(lambda t: "\0" not in t))
 def test_a_password_is_prepared_as_libpq_does(password: str) -> None:

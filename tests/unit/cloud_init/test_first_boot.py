@@ -42,6 +42,7 @@ def test_the_same_machine_gives_the_same_texts() -> None:
     assert made().files == made().files
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("cloud-init") is None, reason="cloud-init is not installed")
 @pytest.mark.parametrize(
     "guest", [{}, {"install": False, "data_disk": None}, {"admin": Admin("root", None, "pw")}]

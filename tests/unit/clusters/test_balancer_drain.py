@@ -114,6 +114,7 @@ def by_maintenance(file: Path, hosts: Hosts, monkeypatch: pytest.MonkeyPatch) ->
     return said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [by_up, by_maintenance])
 @pytest.mark.parametrize(
     ("sessions", "failure", "told"),

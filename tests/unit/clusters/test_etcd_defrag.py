@@ -132,6 +132,7 @@ def test_history_then_followers_then_the_leader_then_the_alarm(etcd: FakeEtcd) -
     assert {one.size for one in etcd.holders.values()} == {10}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(6))
 def test_a_run_stopped_anywhere_is_finished_by_the_next(etcd: FakeEtcd, steps: int) -> None:
     run(steps)

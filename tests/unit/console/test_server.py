@@ -23,6 +23,8 @@ from pgstead.operations.session import Session
 from pgstead.operations.status import poller
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 STACK = """
 name: shown
 platform: {kind: memory}

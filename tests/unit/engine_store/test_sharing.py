@@ -29,6 +29,8 @@ from pgstead.operations.status.state_copies import lagging_copies
 from pgstead.run import run
 from support.namespaces import holding
 
+pytestmark = pytest.mark.slow
+
 PASSPHRASE = "correct horse battery"
 RELEASED = Path(__file__).with_name("copy-format-1")
 

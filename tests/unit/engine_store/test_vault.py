@@ -231,6 +231,7 @@ POINTS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", POINTS)
 def test_rekey_killed_at_any_point(
     url: str, state: State, place: KeyPlace, tmp_path: Path, point: str

@@ -77,6 +77,7 @@ def weather_storms(setup: Setup, seeds: range) -> None:
     assert deposed > len(seeds) / 4
 
 
+@pytest.mark.slow
 @every_cluster
 def test_no_storm_loses_a_write_or_leaves_a_block(setup: Setup) -> None:
     weather_storms(setup, range(40 if setup.members == 3 else 15))

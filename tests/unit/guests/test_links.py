@@ -21,10 +21,13 @@ from pgstead.reach.base import as_user
 
 USER = "postgres"
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or USER not in {user.pw_name for user in pwd.getpwall()},
-    reason="it needs root, and the user postgres",
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or USER not in {user.pw_name for user in pwd.getpwall()},
+        reason="it needs root, and the user postgres",
+    ),
+]
 
 
 @pytest.fixture

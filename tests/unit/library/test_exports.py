@@ -43,6 +43,7 @@ def test_the_manual_shows_every_name_and_method_and_no_submodule() -> None:
     assert set(re.findall(r"\bpgstead\.(\w+)", page)) <= {*pgstead.__all__, "__all__", "yaml"}
 
 
+@pytest.mark.slow
 def test_a_type_checker_accepts_the_examples_and_finds_mistakes(tmp_path: Path) -> None:
     (tmp_path / "examples.py").write_text(program())
     (tmp_path / "fixture.py").write_text(examples()[FIXTURE])

@@ -292,6 +292,7 @@ with patch("pgstead.operations.availability.drill.drill", drill):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_ends_the_program_after_the_repair(stack: pgstead.Stack, number: int) -> None:
     argv = [sys.executable, "-c", SIGNALLED, str(int(number))]

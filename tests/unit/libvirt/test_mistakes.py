@@ -17,6 +17,8 @@ from pgstead.engine.resource import Recorded
 from pgstead.errors import PgsteadError
 from pgstead.operations.session import open_session
 
+pytestmark = pytest.mark.slow
+
 NODE = """<node>
 <network><name>default</name><forward/><ip address='192.168.122.1' prefix='24'><dhcp>
   <range start='192.168.122.2' end='192.168.122.254'/><host name='web' ip='192.168.122.50'/>

@@ -20,6 +20,8 @@ import pytest
 from pgstead.machine import Machine, replace_tokens
 from pgstead.waiting import wait
 
+pytestmark = pytest.mark.slow
+
 Tree = dict[str, Any]
 Make = Callable[..., Machine]
 

@@ -206,6 +206,7 @@ STACKS = {
 """Each with its platform, and some of the keys whose texts must be seen to arrive."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STACKS)
 def test_every_text_field_is_treated_like_any_other_text(name: str) -> None:
     tree, platform, expected = STACKS[name]

@@ -21,6 +21,8 @@ from pgstead.agent.health import limits
 from pgstead.membership import SITE_SLOT
 from support import prometheus
 
+pytestmark = pytest.mark.slow
+
 RULES = resources.files("pgstead.monitoring").joinpath("rules.yml")
 ALERTS: dict[str, Any] = {
     rule["alert"]: rule for rule in yaml.safe_load(RULES.read_text())["groups"][0]["rules"]

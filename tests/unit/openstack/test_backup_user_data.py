@@ -31,6 +31,8 @@ from pgstead.timings.fast_failover import obstacle
 from support.agent_package import joined_files, undefined_names
 from support.dummy_guest import cloud_configs
 
+pytestmark = pytest.mark.slow
+
 S3 = {"bucket": "shop", "endpoint": "https://s3.example.org", "key": "a", "secret": "b"}
 BACKUP = {"repository": {"s3": S3}}
 

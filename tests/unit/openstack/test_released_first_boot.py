@@ -22,6 +22,8 @@ from pgstead.platforms.openstack import connection
 from pgstead.platforms.openstack.catalog import Catalog
 from support.openstack.fake import GIVEN, FakeCloud
 
+pytestmark = pytest.mark.slow
+
 BALANCER, MEMBER = "load-balancer-1", "postgres-1"
 RELEASED_BYTES = 700
 """The former script has more; user data has no room for a larger one."""

@@ -25,6 +25,8 @@ from pgstead.platforms.base import Found
 from pgstead.platforms.memory import MemoryPlatform, MemoryProvider, World
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 STACK = """
 name: lost
 platform: {kind: memory}

@@ -11,6 +11,8 @@ import yaml
 from pgstead.certificates import make_authority, signed_by
 from support.stack import Stack
 
+pytestmark = pytest.mark.slow
+
 AUTHORITIES = {scope: make_authority(scope, "user") for scope in ("shop", "books")}
 
 

@@ -81,6 +81,7 @@ def healthy(machine: Machine, *_: object) -> MemberStatus:
     return MemberStatus(machine.name, "any", "running", "10.0.0.1")
 
 
+@pytest.mark.slow
 def test_a_question_that_hangs_costs_no_other_its_answer(hang: Hang) -> None:
     def both() -> dict[str, object]:
         return deadline.answers({"frozen": hang, "well": lambda: 1}, "late")
@@ -174,6 +175,7 @@ def test_keepers_of_the_state_that_hang_count_as_silent(hang: Hang) -> None:
     assert str(answers["db1"]) == "db1 gave no answer in time"
 
 
+@pytest.mark.slow
 def test_status_names_all_that_hangs_at_once_and_keeps_the_rest(
     file: Path, hang: Hang, monkeypatch: pytest.MonkeyPatch
 ) -> None:

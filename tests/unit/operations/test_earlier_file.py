@@ -14,6 +14,8 @@ from pgstead.operations.session import open_session
 from pgstead.operations.status.earlier_file import for_earlier_file
 from support.stack import Stack
 
+pytestmark = pytest.mark.slow
+
 WARNING = "warning: this stack file is an earlier one"
 
 

@@ -18,6 +18,8 @@ from pgstead.waiting import wait
 from support.asking import ASKING
 from support.records import released_record
 
+pytestmark = pytest.mark.slow
+
 STACK = """
 name: shop
 platform: {kind: memory}

@@ -17,6 +17,8 @@ from support.members import session_of
 from support.stack import Stack, stack_in
 from support.stack_edits import edit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def stack(tmp_path: Path) -> Iterator[Stack]:

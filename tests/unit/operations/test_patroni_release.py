@@ -20,6 +20,8 @@ from pgstead.platforms import memory, software
 from pgstead.platforms.guests.attributes import inside
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 STACK = """
 name: shop
 platform: {{kind: memory}}

@@ -33,6 +33,8 @@ from pgstead.operations.timeline.history import history
 from pgstead.platforms.software import actions
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 RELEASED = Path(__file__).parent / "released"
 """Each folder holds the result of `up` on the memory platform, encrypted with a key of zeros."""
 

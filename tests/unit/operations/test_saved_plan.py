@@ -51,6 +51,7 @@ def test_the_plan_of_a_new_stack_is_applied_unless_its_file_has_changed(file: Pa
     assert "machine.postgres-1" in up(saved, ASKING).changed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_plan_is_applied_once(file: Path, change: str) -> None:
     up(file, ASKING)

@@ -29,6 +29,8 @@ from pgstead.operations.upgrades import fallback, major, packages
 from support.asking import ASKING
 from support.records import RELEASED, released_record
 
+pytestmark = pytest.mark.slow
+
 STACK = """
 name: shop
 platform: {kind: memory}

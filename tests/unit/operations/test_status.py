@@ -263,6 +263,7 @@ def test_the_holder_of_the_lock_is_healthy_only_while_it_accepts_writes(
     assert (seen.state, seen.healthy) == (state, is_primary)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("role", "in_etcd"), [("leader", "running"), ("replica", "streaming")])
 @pytest.mark.parametrize(
     ("own", "shown"),

@@ -136,6 +136,7 @@ def test_a_stack_that_fails_hides_no_other(answers: dict[str, Any]) -> None:
     assert "new.yaml unknown - - - -" in lines(run(*files))
 
 
+@pytest.mark.slow
 def test_one_that_hangs_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     load, thawed = spec.load, threading.Event()
 

@@ -23,6 +23,8 @@ from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING
 from support.simulation import give_abilities
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = """
 name: sized
 platform: {kind: memory}

@@ -78,3 +78,10 @@ def test_a_guard_that_is_left_out_is_named(pytester: pytest.Pytester, project: P
     assert "one_case_stays" in missed(MAKEFILE.replace("{a,b}", "a"))
     with pytest.raises(AssertionError):
         missed(MAKEFILE.replace("{a,b}", "b --deselect tests/b/test_it.py"))
+
+
+@pytest.mark.parametrize("markers", [[], ["slow"], ["real"], ["real", "slow"], ["real", "quick"]])
+def test_ci_runs_each_kind_of_test_once(project: Path, markers: list[str]) -> None:
+    script, makefile = ((project / name).read_text() for name in (".ci/run", "Makefile"))
+    test = Guard("tests/contract/test_it.py::test_it", markers, [])
+    assert sum(choice.includes(test) for choice in selections_of_ci(script, makefile)) == 1

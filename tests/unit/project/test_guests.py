@@ -27,6 +27,8 @@ from pgstead.spec import load
 from support import apparmor
 from support.materials import FakeMaterials
 
+pytestmark = pytest.mark.slow
+
 ACCESS = Access(("ssh-ed25519 BBBB pgstead",), ("PRIVATE\nKEY\n", "ssh-ed25519 CCCC"), ("agent",))
 PYTHON = "/usr/bin/python3"
 """The interpreter of Debian's cloud-init."""

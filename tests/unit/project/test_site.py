@@ -105,6 +105,7 @@ def test_no_page_loads_anything_from_the_internet(site: Path) -> None:
         assert not re.findall(r'<(?:script|link|img)[^>]*="(?:https?:)?//.*?>', page.read_text())
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(chromium.PROGRAM is None, reason=chromium.MISSING)
 @pytest.mark.parametrize(
     ("words", "page"),

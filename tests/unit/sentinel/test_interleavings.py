@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -31,6 +32,8 @@ from pgstead.sentinel.steps import (
     TakeKey,
 )
 from support.sentinel_world import LOAD, NAMES, NO_LIMIT, TTL, World
+
+pytestmark = pytest.mark.slow
 
 LEADS_WITHIN = 10
 """Seconds after a fencing, if nothing else happens: others are elected, or it is started again."""

@@ -76,6 +76,7 @@ def clusters(draw: st.DrawFn) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 @QUICK
 @given(clusters())
 def test_a_cluster_expands_to_a_file_that_means_the_same(cluster: dict[str, Any]) -> None:

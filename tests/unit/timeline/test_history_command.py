@@ -15,6 +15,8 @@ from pgstead.operations.timeline.command_records import record_command
 from support.hosts.stacks import editing
 from support.stack import Stack, stack_in
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def stack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stack]:

@@ -16,6 +16,8 @@ from pgstead.operations.planning import plan as planning
 from pgstead.operations.session import open_session
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 OWN = make_authority("own", "user")
 
 

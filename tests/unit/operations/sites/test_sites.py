@@ -23,6 +23,8 @@ from pgstead.operations.session import Session, open_session
 from pgstead.operations.sites import discovery, other_site
 from support.asking import ASKING
 
+pytestmark = pytest.mark.slow
+
 FOLLOW = {"stack": "../east/stack.yaml"}
 Lead = Callable[[str], None]
 
