@@ -14,6 +14,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 import pgstead
+from pgstead.clusters.imports.sides import Database
+from pgstead.clusters.undo import disks
 from support.backups import execute, now
 from support.killed_undo import undo_despite_kills
 from support.stack import COMMAND, Stack
@@ -87,6 +89,18 @@ def test_a_dropped_database_is_looked_at_and_comes_back_despite_kills(
         _, said = looking.communicate("yes\n")
     assert (looking.returncode, "Nothing was changed" in said) == (0, True)
     assert not library.undo(drop.id, dry_run=True).applied
+    measure = disks._disks
+
+    def full_on_standby(server: Database, folders: list[str]) -> dict[str, tuple[str, int]]:
+        found = measure(server, folders)
+        if server.value("SELECT pg_is_in_recovery()"):
+            return {folder: (mount, 1 << 20) for folder, (mount, _) in found.items()}
+        return found
+
+    with monkeypatch.context() as patched:
+        patched.setattr(disks, "_disks", full_on_standby)
+        with pytest.raises(pgstead.Refused, match=r"on postgres-\d's disk /"):
+            library.undo(drop.id)
 
     def is_still_gone() -> None:
         assert execute(admin, "SELECT datname FROM pg_database WHERE datname = 'shop'") == []

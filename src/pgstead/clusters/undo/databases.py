@@ -122,7 +122,7 @@ def plan_database(copy: OldCopy, name: str, new_name: str | None = None) -> Data
         _check_name(server, new_name)
         _check_contents(server, old)
         sizes = _sizes_by_folder(server, old)
-        _check_room(server, sizes)
+        _check_room(copy, server, sizes)
         asked = f"{catalog.OWN} SELECT count(*) FROM relations WHERE relkind = 'r'"
         notes = tuple(_notes(server, old))
         return DatabasePlan(name, new_name, sum(sizes.values()), old.value(asked), notes)
@@ -225,7 +225,7 @@ def _sizes_by_folder(server: Database, old: Database) -> dict[str, int]:
     return {folders[tablespace]: size for tablespace, size in sizes.items()}
 
 
-def _check_room(server: Database, sizes: Mapping[str, int]) -> None:
+def _check_room(copy: OldCopy, server: Database, sizes: Mapping[str, int]) -> None:
     """A tenth is added for sorting."""
     needs = {folder: size + size // 10 for folder, size in sizes.items()}
     if leftovers := _leftovers(server):
@@ -233,7 +233,7 @@ def _check_room(server: Database, sizes: Mapping[str, int]) -> None:
             f"SELECT sum(pg_database_size(one))::int8 FROM unnest({literal(leftovers)}::name[]) one"
         )
         needs["base"] = needs.get("base", 0) - (server.value(freed) or 0)
-    check_room(server, needs, sum(sizes.values()))
+    check_room(copy, server, needs, sum(sizes.values()))
 
 
 def _leftovers(server: Database) -> list[str]:

@@ -73,6 +73,7 @@ class OldCopy:
     on_machine: OnMachine
     platform: Platform
     machine: str
+    standbys: tuple[Side, ...] = ()
 
     @contextmanager
     def database(self, name: str) -> Iterator[Database]:

@@ -347,7 +347,7 @@ def _read_after(
         raise _inexact("; ".join(("it has changed no rows", *undo.notes)))
     sending = [(table, _steps_for(table)) for table in changed if table.shape.oid in sizes]
     total = sum(sizes.values())
-    check_room(undo.live, {folder_of(undo.live): _ROOM_FACTOR * total}, total)
+    check_room(undo.copy, undo.live, {folder_of(undo.live): _ROOM_FACTOR * total}, total)
     with counting("the changed rows to be sent to the leader", sending) as pairs:
         for table, steps in pairs:
             with undo.live.transaction(), reactions.unseen(undo.live):

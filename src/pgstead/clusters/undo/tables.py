@@ -160,7 +160,7 @@ def plan_tables(
     found = [scans.with_bound(old, choice, one) for one in found]
     oids = [one.entry.address[1] for one in found if one.entry.address[0] == PG_CLASS]
     relations = [_Relation(*row) for row in old.rows(_RELATIONS.format(oids=literal(oids)))]
-    _check_room(old, live, oids)
+    _check_room(copy, old, live, oids)
     rows = table_rows.measure(old, oids)
     counts = {one.oid: one.count for one in rows}
     totals = {one.root: 0 for one in relations if one.kind in "rp"}
@@ -193,14 +193,14 @@ def plan_tables(
     )
 
 
-def _check_room(old: Database, live: Database, oids: Sequence[int]) -> None:
+def _check_room(copy: OldCopy, old: Database, live: Database, oids: Sequence[int]) -> None:
     """A batch is on the leader thrice."""
     needs: Counter[str] = Counter()
     for tablespace, size in old.rows(_SIZES.format(oids=literal(list(oids)))):
         needs[folder_of(live, tablespace)] += size
     written = needs.total()
     needs[folder_of(live)] += 3 * min(written, BATCH_BYTES)
-    check_room(live, needs, written)
+    check_room(copy, live, needs, written)
 
 
 def _family(old: Database, tables: Sequence[int]) -> list[int]:

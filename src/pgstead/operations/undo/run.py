@@ -19,6 +19,7 @@ from pgstead.clients.postgres import Login, connect
 from pgstead.clients.postgres.logins import verified
 from pgstead.clusters.backups.timelines import WHAT_CAN
 from pgstead.clusters.imports.sides import ServerError, Side, literal
+from pgstead.clusters.logins import superuser_login
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.clusters.undo import databases, tables
 from pgstead.clusters.undo.completion import complete
@@ -259,4 +260,10 @@ def _old_copy(run: _Run, opened: OpenCopy) -> OldCopy:
         leader |= {"sslmode": "verify-full", "sslrootcert": authority, "connect_timeout": "15"}
         leader |= {"keepalives_idle": "10", "keepalives_interval": "5", "tcp_user_timeout": "60000"}
     on_machine = OnMachine(here["programs"], here["folder"], opened.login.port, login.user, leader)
-    return OldCopy(copy, side(LEADER, login), on_machine, session.platform, opened.machine)
+    members = run.target.scope.members if run.target.scope else {}
+    standbys = tuple(
+        side(name, superuser_login(members[name])) for name in members if name != machine
+    )
+    return OldCopy(
+        copy, side(LEADER, login), on_machine, session.platform, opened.machine, standbys
+    )
