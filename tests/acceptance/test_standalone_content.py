@@ -45,11 +45,16 @@ def stack(folder: Path) -> Iterator[Stack]:
 
 
 @pytest.mark.guards_data
-def test_a_slot_is_made_put_back_and_dropped_by_name_only(stack: Stack) -> None:
+def test_a_slot_is_dropped_by_name_only_and_never_put_back(stack: Stack) -> None:
     slots, there = {"cdc": {"database": "shop"}}, "select slot_name from pg_replication_slots"
     up(stack, slots=slots)
     ask(stack, "select pg_drop_replication_slot('cdc')")
     up(stack, slots=slots)
+    assert ask(stack, there) == []
+    assert "slot cdc was lost in a drop" in stack.run("status", str(stack.file), code=1).stdout
+    up(stack, slots={"cdc": {"drop": True}})
+    up(stack, slots=slots)
+    stack.run("status", str(stack.file))
     write(stack)
     assert "cdc needs wal_level logical" in stack.run("up", str(stack.file), "--yes", code=1).stderr
     assert ask(stack, there) == ["cdc"]

@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 
 from pgstead.agent.common.units import some
+from pgstead.agent.health.problems import lost_words
+from pgstead.agent.patroni.lost_slots import BY_DROP
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.groups import Groups, Previous
 from pgstead.clusters.patroni import slots
@@ -89,6 +91,22 @@ def _slots(target: Target) -> list[Slot]:
     return [] if target.scope else [one for one in target.access.slots if not one.drop]
 
 
+def dropped_slots(
+    target: Target, there: Collection[str], recorded: Mapping[str, Recorded]
+) -> list[str]:
+    """The slots that a standalone server has had, and that are not `there` any more.
+
+    They are not created again, since their subscribers would go on without the missing changes.
+    """
+    record = recorded.get(_address(target))
+    had = record.values if record and record.status != "creating" else {}
+    return [
+        slot.name
+        for slot in _slots(target)
+        if slot.name not in there and had.get(slots.key(slot.name)) == slot.database
+    ]
+
+
 class ExtensionsProvider(PrimaryProvider):
     """Implements `engine.resource.Provider` for `extensions` resources."""
 
@@ -113,7 +131,11 @@ class ExtensionsProvider(PrimaryProvider):
         with connected(target, primary, self.previous) as server:
             databases = server.databases()
             there = {one.name: one.database for one in server.logical_slots()}
+        dropped = dropped_slots(target, there, self.recorded)
         for slot in _slots(target):
+            if slot.name in dropped:
+                self.warn(lost_words(slot.name, BY_DROP))
+                there[slot.name] = slot.database  # so that no plan creates it
             yield slots.key(slot.name), there.get(slot.name)
         asked = []
         for name, wanted in _wanted(target).items():

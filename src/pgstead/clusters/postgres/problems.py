@@ -30,13 +30,14 @@ class Problems(NamedTuple):
 
     They keep the sessions that they have, so nothing else shows it until these end. `late` are the
     machines whose server did not answer by the caller's deadline, and `lacks_settings` tells the
-    same of the cluster's settings and slots.
+    same of the cluster's settings and slots. `slots` are the logical ones of a standalone server.
     """
 
     shut_out: Mapping[str, str]
     others: tuple[Finding, ...]
     late: tuple[str, ...] = ()
     lacks_settings: bool = False
+    slots: tuple[str, ...] | None = None
 
 
 def look(target: Target, previous: Previous) -> Problems:
@@ -67,18 +68,21 @@ def look(target: Target, previous: Previous) -> Problems:
     refused = _not_in_effect(target, seen, given.answer_or(None))
     others = (*refused, *primary.others, *unsafe.answer_or(()))
     is_complete = given.is_answered() and unsafe.is_answered()
-    return Problems(primary.shut_out, others, late, lacks_settings=not is_complete)
+    return primary._replace(others=others, late=late, lacks_settings=not is_complete)
 
 
 def _of_primary(target: Target, server: PostgresClient, previous: Previous) -> Problems:
     shut_out: dict[str, str] = {}
     others: list[Finding] = []
+    names = None
     with suppress(ClientError):
         earlier = partial(earlier_passwords, target, previous)
         shut_out.update(content.hindered(server, target.access, earlier))
         homeless = obstacles.without_database(target.access, server.roles())
         others += (Finding(text, "role") for text in homeless)
-    return Problems(shut_out, tuple(others))
+        if target.scope is None and target.access.slots:
+            names = tuple(slot.name for slot in server.logical_slots())
+    return Problems(shut_out, tuple(others), slots=names)
 
 
 def _not_in_effect(

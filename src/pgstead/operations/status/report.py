@@ -22,9 +22,11 @@ from pgstead.agent.health.finding import (
     UNCHECKED,
     Finding,
 )
+from pgstead.agent.health.problems import lost_words
 from pgstead.agent.health.records import recorded
 from pgstead.agent.health.rules import findings
 from pgstead.agent.health.verdicts import STOPPED
+from pgstead.agent.patroni.lost_slots import BY_DROP
 from pgstead.clusters import virtual_ip
 from pgstead.clusters.groups import Groups, those_made, was_made
 from pgstead.clusters.patroni.succession import read_awaited
@@ -32,6 +34,7 @@ from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.postgres import site_links
 from pgstead.clusters.postgres.checks import Readers
+from pgstead.clusters.postgres.extensions import dropped_slots
 from pgstead.clusters.servers import StackSummary, StackView
 from pgstead.clusters.upgrades import versions
 from pgstead.deadline import Question
@@ -422,14 +425,18 @@ def _settings_problems(
     previous = session.materials.server_passwords
     problems: list[Finding] = []
     late: list[str] = []
+    targets = postgres.targets(groups)
     asked = {
         address: Question(partial(postgres_problems.look, target, previous))
-        for address, target in postgres.targets(groups).items()
+        for address, target in targets.items()
     }
     for address, question in asked.items():
         seen = question.answer()
         problems += (*_shut_out(session, address, seen.shut_out), *seen.others)
         late += seen.late
+        if seen.slots is not None:
+            dropped = dropped_slots(targets[address], seen.slots, session.state.recorded())
+            problems += (Finding(lost_words(name, BY_DROP), "slot") for name in dropped)
         if seen.lacks_settings:
             problems.append(
                 unchecked_problem(f"the settings and slots of {address.partition('.')[2]}")
