@@ -52,8 +52,11 @@ def test_a_slot_is_dropped_by_name_only_and_never_put_back(stack: Stack) -> None
     up(stack, slots=slots)
     assert ask(stack, there) == []
     assert "slot cdc was lost in a drop" in stack.run("status", str(stack.file), code=1).stdout
-    up(stack, slots={"cdc": {"drop": True}})
-    up(stack, slots=slots)
+    other = {"other": {"database": "shop"}}
+    up(stack, slots={**other, "cdc": {"drop": True}})
+    up(stack, slots={**other, **slots})
+    assert sorted(ask(stack, there)) == ["cdc", "other"]
+    up(stack, slots={**slots, "other": {"drop": True}})
     stack.run("status", str(stack.file))
     write(stack)
     assert "cdc needs wal_level logical" in stack.run("up", str(stack.file), "--yes", code=1).stderr
