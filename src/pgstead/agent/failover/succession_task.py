@@ -15,7 +15,7 @@ from typing import Any
 
 from pgstead.agent.common.wal import WalEnd, parse_lsn, timeline_of
 from pgstead.agent.daemon.etcd import Etcd
-from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, TIMELINE_TASK, WAL_REPORT_KEYS
+from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, TIMELINE_TASK
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.failover.leader_key import give_leader_key
@@ -28,13 +28,7 @@ from pgstead.agent.failover.succession import (
     leader_note,
     nominee,
 )
-from pgstead.agent.failover.wal_reports import (
-    END_READERS,
-    read_wal_report,
-    read_wal_reports,
-    relayed_text,
-    wal_session,
-)
+from pgstead.agent.failover.wal_reports import END_READERS, read_wal_reports, relay_report
 from pgstead.agent.postgres.standby_settings import ALIAS, IS_STANDBY, MEMBER_NAME
 
 _ROUND_SECONDS = 2.0
@@ -100,7 +94,9 @@ class _Succession:
                     session.rows(END_READERS)
 
     def _without_leader(self, view: EtcdView, *, patronis_turn: bool) -> None:
-        self._relay(view)
+        if self._agent.lease and self._member.name in view.guard_awaits:
+            with suppress(OSError):
+                relay_report(self._etcd, self._member, view.term, self._agent.lease)
         reports = read_wal_reports(self._member, addresses_of(view, self._roster))
         self._wait_for(awaited_members(view, self._roster, reports))
         member = "" if patronis_turn else nominee(view, self._roster, reports)
@@ -114,14 +110,6 @@ class _Succession:
                 " acknowledged commit",
                 quiet=TIMELINE_TASK in self._agent.reports,
             )
-
-    def _relay(self, view: EtcdView) -> None:
-        """Report through etcd to a guard that waits: a changed password may keep it from asking."""
-        me, lease = self._member.name, self._agent.lease
-        if lease and me in view.guard_awaits:
-            with suppress(OSError), closing(wal_session(self._member)) as session:
-                key, text = WAL_REPORT_KEYS + me, relayed_text(read_wal_report(session), view.term)
-                self._etcd.write({key: text}, leases={key: lease})
 
     def _wait_for(self, members: tuple[str, ...]) -> None:
         """The event waits for a second look, since a clean failover passes through this state."""

@@ -8,6 +8,7 @@ from contextlib import closing
 
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.common.wal import WalEnd, parse_lsn
+from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.keys import WAL_REPORT_KEYS
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember
@@ -72,6 +73,13 @@ def relayed_text(report: WalReport, term: int) -> str:
     fields = {**vars(report), "term": term}
     del fields["slots"]  # the guard of pgstead 0.4.0 takes no other fields
     return json.dumps(fields)
+
+
+def relay_report(etcd: Etcd, member: LocalMember, term: int, lease: int) -> None:
+    """Report through etcd to a guard that waits: a changed password may keep it from asking."""
+    with closing(wal_session(member)) as session:
+        key, text = WAL_REPORT_KEYS + member.name, relayed_text(read_wal_report(session), term)
+    etcd.write({key: text}, leases={key: lease})
 
 
 def relayed_reports(view: EtcdView) -> dict[str, WalReport]:

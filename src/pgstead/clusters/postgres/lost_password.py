@@ -11,13 +11,14 @@ import shlex
 from collections.abc import Mapping
 from functools import partial
 
+from pgstead import agent
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.postgres.log_settings import SILENT
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.clients import scram
 from pgstead.errors import NotReady, PgsteadError
-from pgstead.machine import File, Machine, directory_of, of_version, path
-from pgstead.membership import Role
+from pgstead.machine import File, Machine, binary, directory_of, of_version, path
+from pgstead.membership import PatroniMember, Role
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user
@@ -112,6 +113,11 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
     hba = next(lines, f"{data}/pg_hba.conf")
     programs = of_version(directory_of("postgresql"), machine.postgresql)
     words = ["/bin/sh", path(SCRIPT), path(data), path(hba), programs]
+    if isinstance(machine.membership, PatroniMember):
+        from pgstead.modules.patroni_server.machine import HOOK_SETTINGS  # noqa: PLC0415 - rare
+
+        _, *relay = agent.command("failover/report_relay.py", path(HOOK_SETTINGS))
+        words += [binary("python3"), "-IS", *relay]
     try:
         reach = platform.reach(machine.name)
         reach.push(script)
