@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import secrets
 import shutil
+import subprocess
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -422,6 +423,17 @@ def test_a_full_disk_without_a_spare_file_still_locks_and_the_others_store(site:
             assert (small.place("db1") / "lock").read_text().split()[3] != "0"
             state.record(Recorded("c", "machine", {}))
         assert small.seen_by("second") == {"a", "b", "c"}
+
+
+def test_the_lock_is_made_so_that_btrfs_overwrites_it_in_place(tmp_path: Path) -> None:
+    """btrfs stores files of up to 2048 bytes with the metadata, whatever their attributes."""
+    chattr = 'chattr() { echo "$* $(ls)" > ../asked; }\n'
+    text = chattr + agent.source("state/keeper.sh")
+    for verb in ("lock", "renew"):
+        words = ["sh", "-c", text, "keeper", tmp_path / "state", verb, "mine", "1", "60", "me"]
+        assert subprocess.check_output(words, text=True) == "1 mine held me\n"
+    assert (tmp_path / "asked").read_text() == "+C . \n"
+    assert (tmp_path / "state/lock").stat().st_size > 2048
 
 
 def test_a_copy_whose_writer_was_killed_between_its_renames_is_kept(site: Site) -> None:

@@ -47,7 +47,13 @@ overwrite() {
     printf '%s\n' "$2" | dd of="$1" bs=64K iflag=fullblock conv=notrunc,fsync status=none
 }
 
+# btrfs overwrites in place only with the attribute C, which new files inherit, and not in a file so
+# short that it is stored with the metadata.
 note() {
+    if [ ! -e "$lock" ]; then
+        chattr +C . 2>/dev/null || true
+        overwrite "$lock" "$(printf '0 - - 0\n%4000s' '')"
+    fi
     overwrite "$lock" "$epoch $token $boot $until $holder"
 }
 
