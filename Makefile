@@ -2,13 +2,12 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo run tools dev test slow servers production virtual exhaustive machines lowest full again lint unit docs site package bench drill planned picture lock clean
+.PHONY: help demo run tools dev test slow servers production virtual exhaustive machines lowest full again lint unit docs site package bench picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
 # A cluster takes processor time while it is idle, and misses its deadlines if it gets none.
 WORKERS ?= $(shell nproc)
-ROUNDS ?= 10
 # Each worker would otherwise compile all tests again.
 PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml $(TEST_OPTIONS)
 PARALLEL = -n $(WORKERS)
@@ -101,14 +100,8 @@ site: tools ## build the manual: open build/site/index.html in a browser
 package: run ## build the sdist and from it the wheel into dist/, and try the wheel in a new environment
 	scripts/package.sh $(BIN)/python
 
-bench: dev ## measure how fast pgstead is; also writes build/bench.json
-	$(BIN)/python bench/run.py
-
-drill: dev ## measure outages with different failover timings; also writes a page for each to build/
-	$(BIN)/python bench/drill.py --rounds $(ROUNDS)
-
-planned: dev ## measure what clients notice of planned work; ROWS picks some; also writes build/planned.json
-	$(BIN)/python bench/planned.py $(ROWS)
+bench: dev ## measure the table of docs/benchmarks.md; ROWS picks some groups, and ROUNDS how often
+	$(BIN)/python bench/run.py $(ROWS) $(if $(ROUNDS),--rounds $(ROUNDS))
 
 picture: dev ## draw the docs' pictures of the console and of terminals, from real runs
 	$(BIN)/python scripts/picture.py --console

@@ -1,250 +1,122 @@
-"""Backups and their restore, beside pgBackRest called by hand; and what archiving costs.
+"""A backup, an undo and a restore of 2 GB, beside pgBackRest called by hand.
 
-Block increments are compared with whole files if the `pgbackrest` on the PATH has them.
+The stack has one member, so a restore waits for no standby.
 """
 
 from __future__ import annotations
 
-import json
 import os
-import re
-import resource
 import shutil
-import subprocess
-import sys
-from collections.abc import Callable
-from contextlib import ExitStack
-from functools import partial
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from time import monotonic
 
-from measures import ROOT, Measure, note, ratio, run, seconds
-from quickstart import PGSTEAD, stack
+import psycopg
+import yaml
+from common import PGSTEAD, USER, Effort, pgstead, quickstart, scratch_folder, timed
+from figures import OURS, PEER, Sample
+from pgbench import Server
+from psycopg import pq
 
-from pgstead.agent.backups.repository_names import FIRST, SECOND
-from pgstead.modules.backups.pgbackrest import configuration_of
-from pgstead.modules.backups.versions import BLOCKS
-
-sys.path.append(str(ROOT / "tests"))
-from support.backup_server import BackupServer, backup_server
+from pgstead.waiting import wait
 
 SCALE = 130
-"""Of pgbench: 2 GB."""
-
-LARGE_SCALE = 1200
-"""15 GB without indexes. The command takes a second more than its copying, whatever the size."""
-
-CLIENTS = 8
-STEPS = ("restore postgres-", "recover to ", "stop PostgreSQL")
-"""How the steps of a restore begin whose length depends on the data, and the one after them."""
+"""Of pgbench: 2 GB. The mistake changes one row in so many, which makes 100,000."""
 
 
-BLOCKS_SCALE = 40
-"""600 MB."""
-
-CHANGES = {
-    "the newest 1 % of rows": "aid > 0.99 * 100000 * {scale}",
-    "0.1 % of rows, scattered": "hashint4(aid) % 1000 = 0",
-    "5 % of rows, scattered": "hashint4(aid) % 20 = 0",
-}
-"""What is updated before each incremental backup. The last one changes nearly every page."""
-
-
-def pgstead(*words: str | Path) -> str:
-    """What that command says."""
-    return seconds([PGSTEAD, *words])[1]
-
-
-def pgbench(file: Path, *words: str) -> str:
-    """Run it on the cluster, as its application."""
-    programs = sorted(Path("/usr/lib/postgresql").glob("*/bin/pgbench"))
-    return seconds([programs[-1], *words, pgstead("dsn", file).strip()])[1]
-
-
-def speed(file: Path, duration: int) -> float:
-    """Transactions a second of pgbench's own mix, which mostly writes."""
-    said = pgbench(file, "-n", f"-c{CLIENTS}", "-j2", f"-T{duration}")
-    found = re.search(r"tps = ([\d.]+)", said)
-    assert found is not None, said
-    return float(found[1])
-
-
-def machine(file: Path) -> Path:
-    """The folder of the machine that leads."""
-    status = json.loads(pgstead("status", file, "--format", "json"))
-    leader = next(one["machine"] for one in status["members"] if one.get("role") == "leader")
-    (found,) = Path("/var/lib/pgstead").glob(f"{status['name']}-*/machines/{leader}")
-    return found
-
-
-def by_hand(folder: Path) -> Callable[..., float]:
-    """Calls pgBackRest with the machine's settings and all cores, and gives the seconds."""
-    stanza = (folder / "var/lib/pgbackrest/notes/stanza").read_text().strip()
-    options = (f"--config={folder}/etc/pgbackrest/pgbackrest.conf", f"--stanza={stanza}")
-    options += (f"--process-max={max(2, os.cpu_count() or 1)}",)
-    environment = (
-        f"PGPASSFILE={folder}/etc/pgbackrest/pgpass",
-        "PGBACKREST_PG1_USER=postgres",
-        f"PGBACKREST_PG1_SOCKET_PATH={_sockets(folder)}",
-    )
-
-    def call(data: Path, *words: str) -> float:
-        command = ("pgbackrest", *options, f"--pg1-path={data}", *words)
-        return seconds(["runuser", "-u", "postgres", "--", "env", *environment, *command])[0]
-
-    return call
-
-
-def _sockets(folder: Path) -> str:
-    lines = (folder / "var/lib/postgresql/data/postmaster.pid").read_text().splitlines()
-    return lines[4]
-
-
-def restored(file: Path) -> tuple[float, float]:
-    """Restore to the end: seconds of copying, and from the stop until all is whole."""
-    at = dict.fromkeys(STEPS, 0.0)
-    command = [str(PGSTEAD), "restore", str(file), "--latest", "--yes"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
-        assert process.stderr is not None
-        for line in process.stderr:
-            for step in STEPS:
-                if line.startswith(step):
-                    at[step] = monotonic()
-    if process.returncode:
-        raise subprocess.CalledProcessError(process.returncode, command)
-    copy, replay, done = at.values()
-    return replay - copy, monotonic() - done
-
-
-def large_backups(rounds: int) -> list[Measure]:
-    """Full backups of one member, at a size at which copying takes most of the time."""
-    hand, ours = [], []
-    with stack(postgres={"members": 1}) as file:
-        file.write_text(f"{file.read_text()}backup: {{verify: false}}\n")
+def measure(effort: Effort) -> Iterator[Sample]:
+    if USER is None:
+        raise RuntimeError("only root can call pgBackRest as the servers' user")
+    with quickstart(cluster={"postgres": {"members": 1}}, backup={"verify": False}) as file:
         pgstead("up", file, "--yes")
-        pgbench(file, "-i", "-q", "-Idtg", f"-s{LARGE_SCALE}")
+        Server(uri := pgstead("dsn", file)).fill(effort.size(SCALE))
         pgstead("backup", file, "--full")  # it waits for the WAL of the load
-        folder = machine(file)
-        call, data = by_hand(folder), folder / "var/lib/postgresql/data"
-        for number in range(1, rounds + 1):
-            hand.append(call(data, "--type=full", "backup"))
-            ours.append(seconds([PGSTEAD, "backup", file, "--full"])[0])
-            note(f"round {number} of {rounds}: large backup {hand[-1]:.1f} and {ours[-1]:.1f} s")
-        pgstead("destroy", file, "--yes", "--delete-data", "--delete-backups")
-    taken = Measure("full backup of 15 GB, by hand", tuple(hand))
-    by_us = Measure("pgstead backup --full of 15 GB", tuple(ours))
-    return [taken, by_us, ratio("backup, pgstead to by hand", by_us, taken, 1.1)]
+        name = yaml.safe_load(file.read_text())["name"]
+        (machine,) = Path("/var/lib/pgstead").glob(f"{name}-*/machines/postgres-1")
+        by_hand = PgBackRest(machine)
+        for _ in range(effort.rounds):
+            yield "backup", PEER, by_hand.backup()
+            yield "backup", OURS, timed(PGSTEAD, "backup", file, "--full")[0]
+            xid = mistake(uri)
+            yield "undo", OURS, timed(PGSTEAD, "undo", file, xid, "--yes")[0]
+            check_repaired(uri)
+            yield "restore", PEER, by_hand.restore(xid)
+            target = ("--before-transaction", xid, "--overwrite")
+            restored = timed(PGSTEAD, "restore", file, *target, "--yes")[0]
+            check_repaired(uri)
+            yield "restore", OURS, restored
+            yield "undo", PEER, restored
 
 
-def processor_seconds(work: Callable[[], object]) -> float:
-    """Those of the programs that it starts."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    work()
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+def mistake(uri: str) -> str:
+    """Change rows that are spread over the largest table. Returns the transaction's id."""
+    with psycopg.connect(uri) as session:
+        session.execute("UPDATE pgbench_accounts SET abalance = 1 WHERE aid %% %s = 0", [SCALE])
+        return str(session.execute("SELECT txid_current()").fetchall()[0][0])
 
 
-def backup_pair(server: BackupServer, kind: str, what: str) -> list[Measure]:
-    """A backup of the same data with whole files, and one with blocks in the second repository."""
-    measures = []
-    for repository, how in ((FIRST, "files"), (SECOND, "blocks")):
-        settings = {"repository": repository, "blocks_from": int(how == "blocks")}
-        took = processor_seconds(partial(server.ask, "backup", kind=kind, server=settings))
-        stored = server.ask("info", server=settings)["taken"][-1]["stored"]
-        measures.append(Measure(f"{what}, {how}: stored", (stored / 2**20,), "MiB"))
-        measures.append(Measure(f"{what}, {how}: processor time", (took,)))
-    return measures
+def check_repaired(uri: str) -> None:
+    with psycopg.connect(uri) as session:
+        if session.execute("SELECT FROM pgbench_accounts WHERE abalance <> 0 LIMIT 1").rowcount:
+            raise RuntimeError("the mistake is still there")
 
 
-def restore_pair(server: BackupServer) -> list[Measure]:
-    """A restore of the newest backup of each repository."""
-    measures, stanza = [], server.ask("stanza")
-    for repository, how in ((FIRST, "files"), (SECOND, "blocks")):
-        options = (f"--config={server.place(configuration_of(repository))}", f"--stanza={stanza}")
-        copy = server.folder(f"/{how}")
-        words = ("pgbackrest", *options, f"--pg1-path={copy}", "restore")
-        took = processor_seconds(lambda words=words: server.as_server(*words).check_returncode())
-        shutil.rmtree(copy)
-        measures.append(Measure(f"restore of all four, {how}: processor time", (took,)))
-    return measures
+@dataclass(frozen=True)
+class PgBackRest:
+    """With the configuration of that machine's folder, and all cores."""
 
+    machine: Path
 
-def block_increments(scale: int = BLOCKS_SCALE) -> list[Measure]:
-    """What backups store, and the processor time that they take, with and without blocks."""
-    release = seconds(["pgbackrest", "version"])[1].split()[-1]
-    if not BLOCKS.is_met_by(release):
-        note(f"block increments: skipped, needs pgBackRest {BLOCKS.release} and found {release}")
-        return []
-    with TemporaryDirectory() as name:
-        folder = Path(name)
-        folder.chmod(0o755)
-        (folder / "second").mkdir()
-        shutil.chown(folder / "second", "postgres")
-        second = {"repository": {"folder": f"{folder}/second"}}
-        with backup_server(folder, parameters={"autovacuum": "off"}, second=second) as server:
-            server.pg("pgbench", "-iq", f"-s{scale}", server.uri())
-            measures = backup_pair(server, "full", "full backup")
-            for what, rows in CHANGES.items():
-                changed = rows.format(scale=scale)
-                server.sql(f"UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE {changed}")
-                server.sql("VACUUM")
-                measures += backup_pair(server, "incr", f"incremental after {what}")
-            return measures + restore_pair(server)
+    @property
+    def data(self) -> Path:
+        return self.machine / "var/lib/postgresql/data"
 
+    def call(self, *words: str | Path) -> float:
+        """Seconds of a program that runs as the servers' user."""
+        sockets = (self.data / "postmaster.pid").read_text().splitlines()[4]
+        environment = (
+            f"PGPASSFILE={self.machine}/etc/pgbackrest/pgpass",
+            "PGBACKREST_PG1_USER=postgres",
+            f"PGBACKREST_PG1_SOCKET_PATH={sockets}",
+        )
+        return timed(
+            "runuser", "-u", "postgres", "--", "env", *environment, *words, folder=Path("/")
+        )[0]
 
-def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
-    """All of it; nothing without root, since pgBackRest is called as the servers' user."""
-    if shutil.which("pgbackrest") is None or subprocess.getoutput("id -u") != "0":
-        note("backups: skipped, needs pgbackrest and root")
-        return []
-    with ExitStack() as both:
-        plain, backed = (both.enter_context(stack()) for _ in range(2))
-        backed.write_text(f"{backed.read_text()}backup: {{verify: false}}\n")
-        for file in (plain, backed):
-            pgstead("up", file, "--yes")
-            pgbench(file, "-i", "-q", f"-s{SCALE}")
-        rates: dict[Path, list[float]] = {plain: [], backed: []}
-        for _ in range(rounds):
-            for file in (plain, backed):
-                rates[file].append(speed(file, duration))
-            note(f"pgbench: {rates[plain][-1]:.0f} and, archiving, {rates[backed][-1]:.0f}")
-        pgstead("destroy", plain, "--yes", "--delete-data")
+    def pgbackrest(self, data: Path, *words: str) -> float:
+        stanza = (self.machine / "var/lib/pgbackrest/notes/stanza").read_text().strip()
+        return self.call(
+            "pgbackrest",
+            f"--config={self.machine}/etc/pgbackrest/pgbackrest.conf",
+            f"--stanza={stanza}",
+            f"--process-max={max(2, os.cpu_count() or 1)}",
+            f"--pg1-path={data}",
+            *words,
+        )
 
-        folder = machine(backed)
-        call, data = by_hand(folder), folder / "var/lib/postgresql/data"
-        hand, ours, copies, copied, rest = [], [], [], [], []
-        for number in range(1, rounds + 1):
-            hand.append(call(data, "--type=full", "backup"))
-            ours.append(seconds([PGSTEAD, "backup", backed, "--full"])[0])
-            copy = data.with_name("by-hand")
-            copies.append(call(copy, "--archive-mode=off", "restore"))
-            shutil.rmtree(copy)
-            took, others = restored(backed)
-            copied.append(took)
-            rest.append(others)
-            note(f"round {number} of {rounds}: backup {hand[-1]:.1f} and {ours[-1]:.1f} s")
-        pgstead("destroy", backed, "--yes", "--delete-data", "--delete-backups")
-    plainly = Measure("pgbench without archiving", tuple(rates[plain]), "1/s")
-    archiving = Measure("pgbench with archiving", tuple(rates[backed]), "1/s")
-    taken = Measure("full backup of 2 GB, by hand", tuple(hand))
-    by_us = Measure("pgstead backup --full", tuple(ours))
-    restoring = Measure("restore of 2 GB, by hand", tuple(copies))
-    restoring_too = Measure("pgstead restore: copying", tuple(copied))
-    return [
-        plainly,
-        archiving,
-        ratio("pgbench: without archiving to with it", plainly, archiving, 1.1),
-        taken,
-        by_us,
-        *large_backups(rounds),
-        *block_increments(),
-        restoring,
-        restoring_too,
-        ratio("restore, pgstead to by hand", restoring_too, restoring, 1.1),
-        Measure("pgstead restore: from the stop to its end", tuple(rest)),
-    ]
+    def backup(self) -> float:
+        return self.pgbackrest(self.data, "--type=full", "backup")
 
-
-if __name__ == "__main__":
-    run(__doc__, measure, rounds=3)
+    def restore(self, xid: str) -> float:
+        """Seconds until a copy beside the cluster has recovered to just before that transaction."""
+        version = (self.data / "PG_VERSION").read_text().strip()
+        with scratch_folder() as folder:
+            shutil.chown(folder, USER)
+            copy, began = folder / "data", time.perf_counter()
+            target = ("--type=xid", f"--target={xid}", "--target-exclusive")
+            options = ("--target-action=promote", "--archive-mode=off")
+            self.pgbackrest(copy, *target, *options, "restore")
+            pg_ctl = (f"/usr/lib/postgresql/{version}/bin/pg_ctl", "-D", copy, "-l", folder / "log")
+            # Without hot_standby, it accepts connections only once it takes writes.
+            self.call(*pg_ctl, "-o", f"-h '' -k {folder} -p 5432 -c hot_standby=off", "start")
+            try:
+                wait(
+                    lambda: pq.PGconn.ping(f"host={folder} port=5432".encode()) == pq.Ping.OK,
+                    deadline=300,
+                    what="the copy to recover",
+                    error=(folder / "log").read_text,
+                )
+                return time.perf_counter() - began
+            finally:
+                self.call(*pg_ctl, "-m", "immediate", "stop")

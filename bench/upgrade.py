@@ -1,142 +1,145 @@
-"""The write outage of a major upgrade and of its rollback, while a client writes.
-
-With `--sizes` as the first argument, only whether the outage grows with the data.
-"""
+"""The write outage of a major upgrade: of a cluster by pgstead, and of one server by hand."""
 
 from __future__ import annotations
 
+import shutil
+import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import psycopg
 import yaml
-from measures import Measure, note, ratio, run, seconds
-from quickstart import PGSTEAD, stack
+from common import USER, Effort, pgstead, quickstart, scratch_folder, timed
+from figures import OURS, PEER, Sample
+from pgbench import Server
 
 from pgstead.drills.judge import gaps, rows
 from pgstead.drills.ledger import Work
 from pgstead.drills.table import Table
 from pgstead.drills.workload import Client, Style, numbering
+from pgstead.waiting import wait
 
-PROGRAMS = {
-    15: Path("/usr/lib/postgresql/15"),
-    17: Path(sys.prefix) / "postgresql-17",
-    18: Path(sys.prefix) / "postgresql-18",
-}
+OLD, NEW = 15, 17
+PROGRAMS = {OLD: Path("/usr/lib/postgresql/15"), NEW: Path(sys.prefix) / "postgresql-17"}
 SCALE = 67
 """Of pgbench: 1 GB."""
 
-SIZES = {"100 MB": 7, "5 GB": 335}
-
-TABLES = 10_000
 WRITER = Style("writer", Work.WRITE, connect_timeout=3.0, pause=0.01)
-NUMBERS = numbering()
 
 
-def ask_for(file: Path, version: int, *, fallback: bool = False) -> None:
-    """Change the stack file."""
-    content = yaml.safe_load(file.read_text())
-    content["platform"] = {"kind": "local", "binaries": {"postgresql": f"{file.parent}/pg-*/bin"}}
-    content["cluster"]["postgres"] |= {
-        "version": version,
-        "upgrade": {"fallback": fallback and "1d"},
-        "parameters": {"max_locks_per_transaction": 256},  # pg_dump locks every table
-    }
-    file.write_text(yaml.safe_dump(content))
+def measure(effort: Effort) -> Iterator[Sample]:
+    scale = effort.size(SCALE)
+    for _ in range(effort.rounds):
+        with plain_server(scale) as server:
+            server.initialize(NEW)
+            yield "upgrade", PEER, outage(server.uri, server.upgrade)
+        with cluster_of(OLD) as file:
+            Server(uri := pgstead("dsn", file)).fill(scale)
+            pgstead("status", file, "--wait", "120")
+            ask_for(file, NEW)
+            yield "upgrade", OURS, outage(uri, partial(pgstead, "upgrade", file, "--yes"))
 
 
-@contextmanager
-def old_cluster(version: int = 15) -> Iterator[tuple[Path, str]]:
-    """The quickstart with that version of PostgreSQL: its file, and how to connect."""
-    with stack() as file:
-        for one, place in PROGRAMS.items():
-            if place.is_dir():
-                (file.parent / f"pg-{one}").symlink_to(place)
-        ask_for(file, version)
-        seconds([PGSTEAD, "up", file, "--yes"])
-        uri = seconds([PGSTEAD, "dsn", file])[1].strip()
-        Table([uri]).make()
-        yield file, uri
+def outage(uri: str, work: Callable[[], object]) -> float:
+    """The longest time without a confirmed row during the work. No row may be lost."""
+    (table := Table([uri])).make()
+    client = Client(WRITER, [uri], numbering())
 
+    def await_write() -> None:
+        before = len(table.rows())
+        wait(lambda: len(table.rows()) > before + 1, deadline=60, what="the client to write")
 
-def outage(file: Path, uri: str, *words: str) -> float:
-    """The longest time without a confirmed row during `pgstead upgrade`. No row may be lost."""
-    seconds([PGSTEAD, "status", file, "--wait", "120"])
-    client = Client(WRITER, [uri], NUMBERS)
     client.start()
     try:
-        seconds([PGSTEAD, "upgrade", file, "--yes", *words])
+        await_write()
+        work()
+        await_write()
     finally:
         client.end()
         client.join()
     log = client.log()
     longest = max(b - a for a, b in gaps(log.attempts, log.attempts[0].sent, time.monotonic()))
-    if lost := rows([log], Table([uri]).rows()).lost:
-        raise SystemExit(f"{len(lost)} confirmed rows were lost")
-    note(f"{' '.join(('upgrade', *words))}: {longest:.1f} s, no confirmed row lost")
+    if lost := rows([log], table.rows()).lost:
+        raise RuntimeError(f"{len(lost)} confirmed rows were lost")
     return longest
 
 
-def has(old: int, new: int) -> bool:
-    """Whether both versions are installed; says so if not."""
-    if not (found := PROGRAMS[old].is_dir() and PROGRAMS[new].is_dir()):
-        note(f"upgrade: skipped, PostgreSQL {old} and {new} are not both installed")
-    return found
+@contextmanager
+def cluster_of(version: int) -> Iterator[Path]:
+    """The file of the quickstart, which runs that version of PostgreSQL."""
+    with quickstart() as file:
+        for each, place in PROGRAMS.items():
+            (file.parent / f"pg-{each}").symlink_to(place)
+        ask_for(file, version)
+        pgstead("up", file, "--yes")
+        yield file
 
 
-def by_size(rounds: int) -> list[Measure]:
-    """From 17 to 18, with little and with much data. pgbench fills its tables by COPY."""
-    if not has(17, 18):
-        return []
-    outages: dict[str, list[float]] = {size: [] for size in SIZES}
-    for _ in range(rounds):
-        for size, scale in SIZES.items():
-            with old_cluster(17) as (file, uri):
-                seconds(["pgbench", "--initialize", "--quiet", f"--scale={scale}", uri])
-                ask_for(file, 18)
-                outages[size].append(outage(file, uri))
-    small, large = (
-        Measure(f"major upgrade from 17 to 18 of {size}: write outage", tuple(values))
-        for size, values in outages.items()
-    )
-    return [small, large, ratio("write outage, 5 GB to 100 MB", large, small, 1.3)]
+def ask_for(file: Path, version: int) -> None:
+    content = yaml.safe_load(file.read_text())
+    content["platform"] = {"kind": "local", "binaries": {"postgresql": f"{file.parent}/pg-*/bin"}}
+    content["cluster"]["postgres"]["version"] = version
+    file.write_text(yaml.safe_dump(content))
 
 
-def measure(rounds: int = 1) -> list[Measure]:
-    """All of it."""
-    return [*by_size(rounds), *with_rollback(rounds)]
+@dataclass
+class PlainServer:
+    """One PostgreSQL without pgstead. Its folder has a data directory for each version."""
+
+    folder: Path
+    port: int
+    version: int = OLD
+
+    @property
+    def uri(self) -> str:
+        """Of the tables' owner, who is no superuser."""
+        return f"postgresql://app@127.0.0.1:{self.port}/app"
+
+    def call(self, version: int, program: str, *words: str) -> None:
+        argv = (PROGRAMS[version] / "bin" / program, "-D", str(version), *words)
+        timed(*argv, user=USER, folder=self.folder)
+
+    def initialize(self, version: int) -> None:
+        self.call(version, "initdb", "--locale=C.UTF-8", "-Atrust", "-Upostgres")
+
+    def start(self) -> None:
+        settings = f"-p {self.port} -h 127.0.0.1 -k '' -c wal_level=logical"
+        self.call(self.version, "pg_ctl", "-l", "log", "-o", settings, "start")
+
+    def upgrade(self) -> None:
+        """As pgstead does, it writes a checkpoint before the outage begins."""
+        with psycopg.connect(self.uri, user="postgres", autocommit=True) as session:
+            session.execute("CHECKPOINT")
+        self.call(OLD, "pg_ctl", "stop")
+        old = (f"--old-bindir={PROGRAMS[OLD]}/bin", f"--old-datadir={OLD}")
+        self.call(NEW, "pg_upgrade", "--link", "-Upostgres", *old)
+        self.version = NEW
+        self.start()
 
 
-def with_rollback(rounds: int) -> list[Measure]:
-    """From 15 to 17: with and without a fallback, and with many tables."""
-    if not has(15, 17):
-        return []
-    kept, back, plain = [], [], []
-    for _ in range(rounds):
-        with old_cluster() as (file, uri):
-            seconds(["pgbench", "--initialize", "--quiet", f"--scale={SCALE}", uri])
-            ask_for(file, 17, fallback=True)
-            kept.append(outage(file, uri))
-            back.append(outage(file, uri, "--back"))
-            ask_for(file, 17)
-            plain.append(outage(file, uri))
-    with old_cluster() as (file, uri):
-        with psycopg.connect(uri, autocommit=True) as session:
-            for number in range(TABLES):
-                session.execute(f"CREATE TABLE t{number} (id int PRIMARY KEY)".encode())
-        ask_for(file, 17)
-        many = outage(file, uri)
-    return [
-        Measure("major upgrade of 1 GB: write outage", tuple(plain), limit=6),
-        Measure("major upgrade of 1 GB with a fallback: write outage", tuple(kept)),
-        Measure("rollback: write outage", tuple(back), limit=8),
-        Measure(f"major upgrade of {TABLES} tables: write outage", (many,)),
-    ]
-
-
-if __name__ == "__main__":
-    only_sizes = sys.argv[1:2] == ["--sizes"] and sys.argv.pop(1)
-    run(__doc__, by_size if only_sizes else measure, rounds=1)
+@contextmanager
+def plain_server(scale: int) -> Iterator[PlainServer]:
+    """The old version, with pgbench's tables."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with scratch_folder() as folder:
+        if USER:
+            shutil.chown(folder, USER)
+        server = PlainServer(folder, port)
+        server.initialize(OLD)
+        server.start()
+        try:
+            admin = {"user": "postgres", "dbname": "postgres", "autocommit": True}
+            with psycopg.connect(server.uri, **admin) as session:
+                session.execute("CREATE ROLE app LOGIN REPLICATION")
+                session.execute("CREATE DATABASE app OWNER app")
+            Server(server.uri).fill(scale)
+            yield server
+        finally:
+            if (folder / str(server.version) / "postmaster.pid").exists():
+                server.call(server.version, "pg_ctl", "-m", "immediate", "stop")

@@ -1,157 +1,91 @@
-"""The bench's own arithmetic; what it measures is no test's business."""
+"""The benchmark's table and its stored results. What it measures is no test's business."""
 
 from __future__ import annotations
 
-import argparse
 import re
+import shutil
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
-from pgstead.operations.planning.render import render
-
-CLUSTER = {
-    "name": "scale",
-    "modules": {
-        "etcd-1": {"name": "etcd-1", "ca": "scale", "cluster": {"initial_token": "scale"}},
-        "postgres-1": {
-            "source": "patroni-server",
-            "etcd": {"endpoints": ["${modules.etcd-1.endpoint}"]},
-        },
-    },
-}
+PAGES = ("README.md", "docs/benchmarks.md")
+MACHINE = "pgstead 1.0 on one machine."
+DEAD = [("leader-dead", "pgstead", value) for value in (2.04, 3.0, 9.96)] + [
+    ("leader-dead", "peer", value) for value in (24.0, 22.54, 25.0)
+]
+BACKUP = [("backup", "pgstead", 6.0), ("backup", "peer", 5.0)]
 
 
 @pytest.fixture(scope="module")
-def bench(script: Callable[[str], Any]) -> Callable[[str], Any]:
-    script("bench/measures.py")  # found by the others from then on
-    return lambda name: script(f"bench/{name}.py")
+def figures(script: Callable[[str], Any]) -> Any:
+    return script("bench/figures.py")
 
 
-def test_a_large_stack_is_many_clusters_that_know_themselves_only(bench: Any) -> None:
-    modules = bench("scale").many(CLUSTER, 4)["modules"]
-    assert list(modules) == ["c0-etcd-1", "c0-postgres-1", "c1-etcd-1", "c1-postgres-1"]
-    assert modules["c1-postgres-1"]["etcd"]["endpoints"] == ["${modules.c1-etcd-1.endpoint}"]
-    assert modules["c1-etcd-1"]["cluster"]["initial_token"] == "c1"
+def assert_headlines_repeat_the_table(figures: Any, project: Path) -> None:
+    readme, page = (figures.split((project / name).read_text())[1] for name in PAGES)
+    others = tuple(f"| {row.what} |" for row in figures.ROWS.values() if not row.headline)
+    assert readme.splitlines() == [
+        line for line in page.splitlines() if not line.startswith(others)
+    ]
 
 
-def test_the_clusters_share_their_authority_and_keep_their_modules(bench: Any) -> None:
-    modules = bench("scale").many(CLUSTER, 4)["modules"]
-    assert modules["c1-etcd-1"]["ca"] == "scale"
-    assert modules["c0-postgres-1"]["source"] == "patroni-server"
+def test_the_readme_repeats_the_headlines_of_the_table(figures: Any, project: Path) -> None:
+    assert_headlines_repeat_the_table(figures, project)
 
 
-def test_a_process_s_cost_is_its_own(bench: Any) -> None:
-    ballast = bytearray(200 * 1024**2)
-    spent = bench("scale").cost(["true"])
-    assert spent.seconds > 0
-    assert 0 < spent.peak < len(ballast) / 1024**2
-
-
-def test_a_measure_says_whether_it_keeps_its_limit(bench: Any) -> None:
-    measure = bench("measures").Measure
-    assert measure("a", (1.0, 3.0, 2.0), limit=2.0).row()[-1] == "yes"
-    assert measure("a", (1.0, 3.0, 2.5), limit=2.0).row()[-1] == "NO"
-    assert measure("a", (1.0,)).row()[-1] == ""
-    assert measure("a", (1.6,), least=1.5).row()[-1] == "yes"
-    assert measure("a", (1.4,), least=1.5).row()[-1] == "NO"
-
-
-def test_pgtune_s_values_for_16_gb_and_8_cores(bench: Any) -> None:
-    values = bench("pgtune").recommended(16 * 1024**2, 8)
-    assert (values["shared_buffers"], values["work_mem"]) == ("4194304kB", "13617kB")
-    assert values["max_parallel_workers_per_gather"] == "4"
-    assert "max_parallel_workers" not in bench("pgtune").recommended(16 * 1024**2, 2)
-
-
-def test_a_ratio_is_of_medians(bench: Any) -> None:
-    measure, ratio = bench("measures").Measure, bench("measures").ratio
-    assert ratio("r", measure("a", (3.0, 3.0)), measure("b", (2.0,)), 1.3).median == 1.5
-
-
-def test_domains_of_others_have_nothing_in_common(bench: Any) -> None:
-    pytest.importorskip("libvirt")
-    texts = [bench("domains").domain(number) for number in (0, 1, 256)]
-    for pattern in ("<name>.*?</name>", "<uuid>.*?</uuid>", "address='.*?'"):
-        assert len({re.findall(pattern, text)[0] for text in texts}) == 3
-
-
-RENDERED = {
-    "name": "bench",
-    "platform": {
-        "kind": "libvirt",
-        "uri": "qemu+unix:///system?socket=/nowhere",
-        "virt_type": "qemu",
-        "image": "/nowhere/image",
-        "network": "bench",
-        "networks": {"bench": {"subnet": "10.78.0.0/24", "mode": "isolated"}},
-        "data_size": 1,
-    },
-    "cluster": {},
-}
-
-
-def test_the_script_for_a_cluster_finds_its_way_in_what_is_rendered(
-    bench: Any, tmp_path: Path
+def test_a_run_rewrites_only_what_is_between_the_markers(
+    figures: Any, project: Path, tmp_path: Path
 ) -> None:
-    pytest.importorskip("libvirt")
-    for name in ("handmade_asking", "handmade_lab"):
-        bench(name)  # found by the next one from then on
-    handmade, file = bench("handmade_cluster"), tmp_path / "stack.yaml"
-    file.write_text(yaml.safe_dump(RENDERED))
-    render(file, tmp_path / "rendered", show_secrets=True)
-    found = handmade.Cluster(tmp_path / "rendered", {})
-    assert len(found.machines) == 7
-    assert len({found.first(kind) for kind in ("etcd", "postgres", "load-balancer")}) == 3
-    assert found.first("etcd").startswith("10.78.0.")
-    assert found.prefix == "/service/bench/"
-    assert found.etcd.address == found.first("etcd")
-    devices = {one: set(handmade.volumes(_domain(found, one))) for one in found.machines}
-    assert devices.pop("load-balancer-1") == {"vda", "sda"}
-    assert all(there == {"vda", "vdb", "sda"} for there in devices.values())
+    (tmp_path / "docs").mkdir()
+    for name in PAGES:
+        shutil.copy(project / name, tmp_path / name)
+    results = figures.Results(tmp_path / "results", "db1", MACHINE)
+    results.store("backup", BACKUP)
+    results.store("failover", DEAD, "The hosts had Debian.")
+    results.publish(tmp_path)
+    assert_headlines_repeat_the_table(figures, tmp_path)
+    for name in PAGES:
+        old, new = (figures.split((folder / name).read_text()) for folder in (project, tmp_path))
+        assert old[::2] == new[::2]
+    *_, dead, backup, _, below = new[1].splitlines()
+    assert dead.endswith("| 3.0 s (2.0 to 10) | Patroni alone | 24.0 s (22.5 to 25.0) | 0.12 | 3 |")
+    assert backup == "| full backup of 2 GB | 6.0 s | pgBackRest alone | 5.0 s | 1.2 | 1 |"
+    assert below.endswith(f"with {MACHINE} The hosts had Debian.")
 
 
-def _domain(found: Any, machine: str) -> Path:
-    place: Path = found.rendered / machine / "domain.xml"
-    return place
-
-
-def test_results_are_kept_as_json(
-    bench: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_later_run_finds_the_results_of_its_own_machine_only(
+    figures: Any, tmp_path: Path
 ) -> None:
-    measures = bench("measures")
-    monkeypatch.setattr(measures, "ROOT", tmp_path)
-    monkeypatch.setattr(measures, "RESULTS", tmp_path / "build" / "bench.json")
-    measures.keep([measures.Measure("a", (1.0,))])
-    assert '"median": 1.0' in (tmp_path / "build" / "bench.json").read_text()
+    figures.Results(tmp_path, "db1", MACHINE).store("failover", DEAD)
+    for other in (("db2", MACHINE), ("db1", MACHINE.replace("1.0", "1.1"))):
+        results = figures.Results(tmp_path, *other)
+        assert not results.groups
+        results.store("backup", BACKUP)
+    assert list(figures.Results(tmp_path, "db1", MACHINE).groups) == ["failover"]
 
 
-@pytest.fixture(scope="module")
-def crowded(bench: Any) -> Any:
-    for name in ("quickstart", "failover", "crowded_clients"):
-        bench(name)  # found by the next one from then on
-    return bench("crowded")
+@pytest.mark.parametrize(
+    ("row", "ours", "peers", "cells"),
+    [
+        ("pooled", [8412.3], [12345.6], "| 8,410/s | a direct connection | 12,300/s | 0.68 | 1 |"),
+        ("switchover-errors", [0, 0], [1, 2], "| 0 | `patronictl` | 1.5 (1 to 2) |  | 2 |"),
+        ("switchover-errors", [1], [0], "| 1 | `patronictl` | 0 |  | 1 |"),
+        ("round-trip", [20.31], [0.0123], "| 20.3 ms | no delay | 0.012 ms |  | 1 |"),
+    ],
+)
+def test_figures_are_rounded_and_meaningless_ratios_left_out(
+    figures: Any, row: str, ours: list[float], peers: list[float], cells: str
+) -> None:
+    assert figures.line(figures.ROWS[row], ours, peers).endswith(cells)
 
 
-def test_a_crowd_s_waits_and_costs_have_their_own_limits(bench: Any, crowded: Any) -> None:
-    measure = bench("measures").Measure
-
-    def at_size(outage: float, cost: float) -> list[Any]:
-        return [
-            measure("failover: write outage", (outage,)),
-            measure("failover: errors of clients", (3,), ""),
-            measure("plan: processor time of the command", (cost,)),
-        ]
-
-    rows = [each.row() for each in crowded.growth(at_size(2, 1), at_size(5, 11), 10)]
-    assert [(row[1], *row[-2:]) for row in rows] == [("2.50", "2", "NO"), ("11.00", "12", "yes")]
-
-
-@pytest.mark.parametrize("text", ["20", "20,3000,x", "0,10,10", "20,10,200", "2,20,3"])
-def test_a_crowd_s_size_needs_tables_and_clients(crowded: Any, text: str) -> None:
-    assert crowded.size_of("20,3000,200") == (20, 3000, 200)
-    with pytest.raises(argparse.ArgumentTypeError, match="is not DATABASES,TABLES,CLIENTS"):
-        crowded.size_of(text)
+def test_every_group_can_be_imported_and_is_named_in_the_manual(project: Path) -> None:
+    argv = [sys.executable, project / "bench/run.py", "--help"]
+    said = subprocess.run(argv, capture_output=True, text=True, check=True).stdout
+    groups = re.findall(r"\{(.+?)\}", said)[0].split(",")
+    (listed,) = re.findall(r"The groups are (.+)", (project / "docs/benchmarks.md").read_text())
+    assert re.findall(r"`(\w+)`", listed) == groups
