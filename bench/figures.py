@@ -6,6 +6,7 @@ import datetime as dt
 import hashlib
 import json
 import math
+import re
 import statistics
 import textwrap
 from collections.abc import Iterable, Sequence
@@ -19,6 +20,9 @@ type Sample = tuple[str, str, float]
 """The name of a row, `OURS` or `PEER`, and what one round measured."""
 
 BEGIN, END = "<!-- `make bench` writes from here -->", "<!-- to here -->"
+OPENING = re.compile(r"(?<=write again after )[\d.]+ s")
+"""The README's opening quotes the median of the row `leader-dead`."""
+
 HEADER = (
     "| measurement | pgstead | compared with | its figure | ratio | rounds |",
     "| --- | --- | --- | --- | --- | --- |",
@@ -92,9 +96,12 @@ class Results:
         part.write_text(json.dumps({"machine": self.machine, "groups": self.groups}, indent=1))
         part.replace(self.file)
 
+    def rows(self) -> dict[str, dict[str, list[float]]]:
+        return {name: row for group in self.groups.values() for name, row in group["rows"].items()}
+
     def table(self, *, headlines: bool = False) -> str:
         """In Markdown, without the rows that have no result."""
-        found = {name: row for group in self.groups.values() for name, row in group["rows"].items()}
+        found = self.rows()
         lines = [
             line(row, found[name][OURS], found[name][PEER])
             for name, row in ROWS.items()
@@ -109,6 +116,8 @@ class Results:
     def publish(self, project: Path) -> None:
         for page, headlines in (("docs/benchmarks.md", False), ("README.md", True)):
             before, _, after = split((project / page).read_text())
+            if dead := self.rows().get("leader-dead"):
+                before = OPENING.sub(f"{number(statistics.median(dead[OURS]))} s", before)
             table = self.table(headlines=headlines)
             (project / page).write_text(f"{before}{BEGIN}\n\n{table}\n\n{END}{after}")
 

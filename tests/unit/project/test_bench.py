@@ -31,15 +31,15 @@ def assert_headlines_repeat_the_table(figures: Any, project: Path) -> None:
     assert readme.splitlines() == [
         line for line in page.splitlines() if not line.startswith(others)
     ]
+    for quoted in figures.OPENING.findall((project / "README.md").read_text()):
+        assert f"| {figures.ROWS['leader-dead'].what} | {quoted}" in page
 
 
 def test_the_readme_repeats_the_headlines_of_the_table(figures: Any, project: Path) -> None:
     assert_headlines_repeat_the_table(figures, project)
 
 
-def test_a_run_rewrites_only_what_is_between_the_markers(
-    figures: Any, project: Path, tmp_path: Path
-) -> None:
+def test_a_run_rewrites_only_the_figures(figures: Any, project: Path, tmp_path: Path) -> None:
     (tmp_path / "docs").mkdir()
     for name in PAGES:
         shutil.copy(project / name, tmp_path / name)
@@ -50,7 +50,7 @@ def test_a_run_rewrites_only_what_is_between_the_markers(
     assert_headlines_repeat_the_table(figures, tmp_path)
     for name in PAGES:
         old, new = (figures.split((folder / name).read_text()) for folder in (project, tmp_path))
-        assert old[::2] == new[::2]
+        assert (figures.OPENING.sub("3.0 s", old[0]), old[2]) == new[::2]
     *_, dead, backup, _, below = new[1].splitlines()
     assert dead.endswith("| 3.0 s (2.0 to 10) | Patroni alone | 24.0 s (22.5 to 25.0) | 0.12 | 3 |")
     assert backup == "| full backup of 2 GB | 6.0 s | pgBackRest alone | 5.0 s | 1.2 | 1 |"
