@@ -228,6 +228,22 @@ def test_the_command_that_would_end_the_work_is_refused_too(
     assert journal(file) == before
 
 
+@pytest.mark.parametrize("command", ["start", "failover", "etcd recover"])
+def test_an_outage_can_be_ended_unless_the_unreadable_work_could_forbid_that(
+    file: Path, command: str
+) -> None:
+    for name in ("import", "filling", "spared"):
+        store(file, name, {"added_later": 1})
+    before = journal(file)
+    with open_session(file, command=command):
+        assert journal(file) == before
+    for name in ("restore", "upgrade", "reshard"):
+        store(file, name, {"added_later": 1})
+        with pytest.raises(Unreadable), open_session(file, command=command):
+            pass
+        store(file, name, None, None)
+
+
 def test_status_and_plan_work_and_name_each_record(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

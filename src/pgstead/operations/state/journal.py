@@ -43,6 +43,8 @@ DAMAGE_FILE = "broken.json"
 _NEVER_BLOCKED = "destroy"
 _REPAIRS = ("failover", "rebuild", "start", "up")
 """A restore cannot end while members are down, so it allows these once its data leads."""
+_END_OUTAGES = ("etcd recover", "failover", "start")
+"""An unreadable record blocks these only if its kind could do so, or is unknown."""
 _HEADER = ".header"
 _NO_HEADER = {"format": 1, "release": "0.3.0 or earlier"}
 
@@ -120,7 +122,7 @@ KINDS = {
     "spared": Kind("what a restore brought back", "pgstead.clusters.postgres.spared:ByServer"),
     "damage": Kind("what a drill broke", "pgstead.drills.faults.repair:Repairs"),
 }
-"""By the name of the entry. A record of any kind blocks every command if it cannot be read."""
+"""By the name of the entry. A record that cannot be read blocks more: see `_END_OUTAGES`."""
 
 
 class Unreadable(Refused):
@@ -299,8 +301,9 @@ class Journal:
 
         The work of the commands that are `running` beside it was not interrupted.
         """
-        for _, error in unreadable(self.state, self.folder):
-            raise error
+        for name, error in unreadable(self.state, self.folder):
+            if command not in _END_OUTAGES or name not in KINDS or KINDS[name].ended_by:
+                raise error
         for name, kind in KINDS.items():
             waits = command not in kind.ended_by if kind.ended_by else command in kind.blocks
             if name == "restore" and command in ("etcd recover", *_REPAIRS):
