@@ -43,16 +43,16 @@ def render(package: str, template: str, /, **values: object) -> str:
 
 
 @cache
-def joined_program(name: str, *, inherits: bool = False) -> str:
+def joined_program(name: str, *, inherits: bool = False, never: str = "") -> str:
     """As `agent.joined`, but kept in the user's cache: it parses each file that is imported."""
     folder = private_folder("programs")
     if folder is None:
-        return agent.joined(name, inherits=inherits)
+        return agent.joined(name, inherits=inherits, never=never)
     sources = map(agent.text_of, ("_joining.py", "_package.py", *agent.with_imports(name)))
     digest = hashlib.sha256("\0".join(sources).encode()).digest()
-    file = folder / f"{name.replace('/', '-')}-{inherits:d}"
+    file = folder / f"{name.replace('/', '-')}-{inherits:d}{never}"
     if not (stored := read_checked(file)).startswith(digest):
-        stored = digest + agent.joined(name, inherits=inherits).encode()
+        stored = digest + agent.joined(name, inherits=inherits, never=never).encode()
         write_checked(file, stored)
     return stored.removeprefix(digest).decode()
 

@@ -71,7 +71,10 @@ def new(stack: Stack, machine: str, name: str, before: set[int]) -> bool:
 
 @pytest.mark.exhaustive
 def test_killed_services_start_again_by_themselves(stack: Stack) -> None:
-    names = {"etcd-1": "etcd", "load-balancer-1": "haproxy", "postgres-1": "patroni"}
+    """A Patroni that finds a standby running writes its parameters again."""
+    standby = next(name for name, role in stack.roles().items() if role != "leader")
+    names = {"etcd-1": "etcd", "load-balancer-1": "haproxy"}
+    names |= dict.fromkeys(("postgres-1", standby), "patroni")
     before = {machine: mains(stack, machine, name) for machine, name in names.items()}
     for pid in set().union(*before.values()):
         os.kill(pid, signal.SIGKILL)

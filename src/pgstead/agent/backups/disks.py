@@ -19,7 +19,13 @@ from pgstead.agent.common.units import format_size
 PG_WAL = "pg_wal"
 
 _INSIDE = "pgsql_tmp"
-"""pgBackRest, pg_basebackup and pg_rewind copy nothing whose name begins with this."""
+"""pgBackRest and pg_basebackup copy nothing whose name begins with this."""
+
+_UNSEEN = ".DS_Store"
+"""pg_rewind neither copies nor deletes a path with this in it, since February 2024 (filemap.c).
+
+It deletes any other that the leader lacks. At the top of the leader's data it copies even those of
+`_INSIDE`, and waits for ever at a restore's named pipes."""
 
 _OWN_TABLESPACES = ".tablespaces"
 """Ends the name of a folder beside the data, for tablespaces that have no other place."""
@@ -87,7 +93,13 @@ def aside(folder: str, suffix: str) -> str:
     parent = os.path.dirname(folder)
     if is_usable(parent) and not os.path.ismount(folder) and folder not in mount_points():
         return f"{folder}{suffix}"
-    return f"{folder}/{_INSIDE}{suffix}"
+    earlier = f"{folder}/{_INSIDE}{suffix}"  # of pgstead 0.4.0
+    return earlier if os.path.exists(earlier) else f"{folder}/{_INSIDE}{_UNSEEN}{suffix}"
+
+
+def kept_inside(folder: str) -> list[str]:
+    """The old data that is kept in a folder, for want of a place beside it."""
+    return [name for name in names_in(folder) if name.startswith(_INSIDE) and ".kept-" in name]
 
 
 def names_in(folder: str) -> list[str]:

@@ -20,6 +20,7 @@ from pgstead.agent.backups.disks import (
     aside,
     bytes_in,
     check_free_space,
+    kept_inside,
     move_files,
     names_in,
     remember_disks,
@@ -62,7 +63,7 @@ def copy_member(server: Server) -> str:
         homes = _standby_homes(server, {**backed_up, **locations}, own)
         _check_replayable(locations.keys() - backed_up.keys(), locations, homes)
     except Failure:
-        if not locations and PG_WAL not in own:
+        if not locations and PG_WAL not in own and not kept_inside(server.data):
             raise
         homes = _standby_homes(server, locations, own)
         _copy_leader(server, leader, locations, homes, _wal_folder_for_copy(server, own, None))
@@ -126,7 +127,10 @@ def _copy_leader(
     """As Patroni would, but to this member's folders. pg_basebackup takes only empty ones."""
     places = {**homes, **({PG_WAL: wal} if wal else {})}
     first = {key: aside(folder, ".copying") for key, folder in places.items()}
-    words = [server.program("pg_basebackup"), "-D", server.data, "-d", leader, "-Xstream", "-cfast"]
+    data = server.data
+    if kept_inside(data):
+        data = first[DATA_KEY] = aside(os.path.realpath(data), ".copying")
+    words = [server.program("pg_basebackup"), "-D", data, "-d", leader, "-Xstream", "-cfast"]
     words.append("--status-interval=1")  # within the leader's wal_sender_timeout
     words += [f"--waldir={first[PG_WAL]}"] if wal else []
     for oid, location in locations.items():
@@ -136,8 +140,11 @@ def _copy_leader(
     checked(Watch(server).run(words, lambda: "copying the leader", {**os.environ, "PGOPTIONS": ""}))
     for key, folder in places.items():
         move_files(first[key], folder, names_in(first[key]))
-        set_link(server.data, key, folder)
+        set_link(data, key, folder)
         os.rmdir(first[key])
+    if data != server.data:
+        move_files(data, server.data, reversed(server_files(data)))
+        os.rmdir(data)
 
 
 def standby_room(server: Server, *, sizes: Mapping[str, int], homes: Mapping[str, str]) -> None:
@@ -173,6 +180,8 @@ def prepare_standby(
 
 
 def _backup_to_copy(server: Server, timeline: int, at: int) -> TakenBackup:
+    if kept_inside(server.data):
+        raise Failure("pgBackRest restores only into an empty folder")
     stanza = read_stanza(server)
     if not stanza.taken:
         raise Failure("there is no backup yet")

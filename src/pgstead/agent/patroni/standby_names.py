@@ -47,8 +47,7 @@ class _Settings:
         commits = (parameters.get(COMMITS) or "").replace(ALIAS, "")
         names = _names_in(commits)
         is_strict = cluster.is_synchronous_mode and cluster.is_synchronous_mode_strict
-        # A Patroni that finds its server running loses what a role's setting hides from it.
-        settings = {name: given[name] for name in ("wal_sender_timeout",) if name in given}
+        settings: dict[str, Any] = {}
         if names & {"*", server.name} or (is_strict and not names):
             names = {*read_roster()["addresses"]} - {server.name}
             commits = any_of({server.name, *names})

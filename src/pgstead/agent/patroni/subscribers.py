@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from pgstead.agent.patroni.lost_slots import LOST
+from pgstead.agent.patroni.lost_slots import LOST, guarded
 from pgstead.agent.patroni.wrapping import patroni_module, wrapping
 from pgstead.agent.postgres.shutdown import SUBSCRIBER_SECONDS, end_subscribers
 from pgstead.agent.postgres.standby_settings import HOLDS_SINCE
@@ -72,6 +72,25 @@ def keep_unlisted_slots() -> None:
         works = slot["type"] == "logical" and slot.get("wal_status") != "lost" and not is_lost
         is_kept = works and not name.startswith("pgstead_") and server.is_primary()
         return bool(is_kept or ignores(slots, cluster, name))
+
+
+def leave_dropped_slots() -> None:
+    """Patroni would recreate a guarded slot before `dropped_slots.py` has given it up."""
+    seen_in: dict[str, Any] = {}
+
+    @wrapping(patroni_module("postgresql").SlotsHandler)
+    def _ensure_logical_slots_primary(ensure: Any, slots: Any, wanted: Any) -> None:
+        postmaster, there = slots._postgresql.is_running(), slots._replication_slots  # noqa: SLF001
+        before = dict(seen_in)
+        seen_in.clear()
+        for name in guarded(patroni_module("global_config")):
+            if there.get(name, {}).get("datoid"):
+                seen_in[name] = postmaster
+            elif name in before and before[name] == postmaster:
+                seen_in[name] = postmaster
+                wanted.pop(name, None)
+                slots.schedule()
+        ensure(slots, wanted)
 
 
 def stop_without_subscribers() -> None:

@@ -69,6 +69,7 @@ from pgstead.agent.repair.decision import (
 _UNFINISHED_MARKS = {
     ".restoring": "restore",
     "/pgsql_tmp.restoring": "restore",
+    "/pgsql_tmp.DS_Store.restoring": "restore",
     ".upgrade.secret": "upgrade",
 }
 """What these commands leave beside the data until they end, or in it if it is a mount point."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 from pgstead import agent
+from pgstead.agent.common.user_data import WHOLE_ONLY
 from pgstead.agent.handover.hooks import PROMOTE_HOOK, STOP_HOOK
 from pgstead.agent.patroni.skipped_timelines import PLACEHOLDER
 from pgstead.agent.patroni.watchdog import WATCHDOG_DEVICE
@@ -359,7 +360,9 @@ def _with_site(
     """
     folder = f"{SCRIPTS}/patroni-site"
     module = f"{folder}/sitecustomize.py"
-    files = {module: joined_program("patroni/customization.py", inherits=context.in_user_data)}
+    is_short = context.in_user_data
+    never = WHOLE_ONLY if is_short else ""
+    files = {module: joined_program("patroni/customization.py", inherits=is_short, never=never)}
     recorded = context.recorded_values(f"machine.{variables.name}")
     level = str(variables.postgres.given_parameters.get("wal_level")).lower()
     has_receivers = variables.postgres.slots or level == "logical" or context.other_site
