@@ -24,7 +24,7 @@ from pgstead.operations.planning import plan
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.state import transfer
 from pgstead.operations.state.journal import KINDS, NAMES, Unreadable, Work
-from pgstead.operations.status import survey
+from pgstead.operations.status import report, survey
 from pgstead.operations.upgrades import fallback, major, packages
 from support.asking import ASKING
 from support.records import RELEASED, released_record
@@ -235,8 +235,9 @@ def test_an_outage_can_be_ended_unless_the_unreadable_work_could_forbid_that(
     for name in ("import", "filling", "spared"):
         store(file, name, {"added_later": 1})
     before = journal(file)
-    with open_session(file, command=command):
+    with open_session(file, command=command) as session:
         assert journal(file) == before
+        assert not list(report._state_problems(session))
     for name in ("restore", "upgrade", "reshard"):
         store(file, name, {"added_later": 1})
         with pytest.raises(Unreadable), open_session(file, command=command):

@@ -391,7 +391,8 @@ def _state_problems(session: Session) -> Iterable[Finding]:
         yield Finding("a killed drill left something broken", "drill", hint)
     for command, refused in session.journal.unfinished.items():
         if isinstance(refused, Unreadable):
-            yield Finding(refused.message, "unfinished", refused.hint or "")
+            if session.held is None:  # a command that may run beside it must not wait for it
+                yield Finding(refused.message, "unfinished", refused.hint or "")
         elif session.is_idle:
             begun = session.journal.restoring.load() if command == RESTORE else None
             hint = _staging_hint(session, begun) or refused.hint or ""
