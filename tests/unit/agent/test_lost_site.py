@@ -68,3 +68,46 @@ def test_a_promotion_on_timeline_13(
     assert gate.allows_promotion() == (not closed_on)
     stored = json.loads(keys["config"].value)
     assert (replaced_on(stored), is_following(stored)) == (closed_on, bool(closed_on))
+
+
+@pytest.mark.parametrize(
+    ("leads", "follows", "uptime", "closes"),
+    [
+        pytest.param("t", "f", "900", True, id="has led all the time"),
+        pytest.param("t", "f", "5", False, id="was lost in turn"),
+        pytest.param("f", "t", "900", False, id="follows"),
+    ],
+)
+def test_a_site_without_an_answer_goes_on_asking(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    leads: str,
+    follows: str,
+    uptime: str,
+    closes: bool,
+) -> None:
+    def server(leads: str, follows: str) -> Mock:
+        said = {lost_site._SITE_LEADS: leads, lost_site._SITE_FOLLOWS: follows}
+        return Mock(rows=lambda query: [[said.get(query, uptime)]])
+
+    sessions = Mock(side_effect=[OSError("no route"), server("f", "f"), server(leads, follows)])
+    for name in ("member_from", "Etcd", "socket", "replace", "LeaderWal"):
+        monkeypatch.setattr(lost_site, name, Mock())
+    monkeypatch.setattr(lost_site, "SqlSession", sessions)
+    monkeypatch.setattr(lost_site, "last_forced_timeline", lambda _: 24)
+    monkeypatch.setattr(lost_site, "_REPEAT_SECONDS", 0)
+    settings = {"member": {}, "other_site": {"name": "west", "hosts": ["b1"], "ca": ""}}
+    gate, guard, file = lost_site.SiteGate(settings), Mock(), tmp_path / "hooks.json"
+    monkeypatch.setattr(gate, "_runs", lambda: sessions.call_count < 9)
+    monkeypatch.setattr(gate, "_config", lambda: ({}, 1))
+    monkeypatch.setattr(gate, "_timeline", lambda: 13)
+    monkeypatch.setattr(gate, "_ask_own", lambda _: [["60.5"]])
+    monkeypatch.setattr(gate, "guard_logins", guard)
+
+    file.write_text('{"member": {}}')  # the pairing has ended
+    lost_site.keep_asking(str(file), settings, gate)
+    assert not sessions.called
+    file.write_text(json.dumps(settings))
+    lost_site.keep_asking(str(file), settings, gate)
+    assert (sessions.call_count, guard.called) == (3, closes)

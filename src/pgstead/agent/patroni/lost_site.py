@@ -2,7 +2,7 @@
 
 In a cluster with a second site, Patroni runs this in place of `pre_promote.py`, and as the callback
 after a server has started. It starts every server as a standby, so a lost site takes no write
-before it has asked the other one.
+before it has asked the other one. Without an answer it opens, and goes on asking.
 
 A closed site is a standby cluster without a source. So it stays closed when the other site cannot
 be reached any more, and nothing rewinds it until `pgstead promote --discard` gives it a source.
@@ -18,6 +18,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -37,7 +38,7 @@ from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 _REACH_SECONDS = 1.5
 """For a host of the other site to accept a connection. TCP repeats a lost packet after 1 s."""
 
-_ANSWER_SECONDS = 5
+_ANSWER_SECONDS = _REPEAT_SECONDS = 5
 
 _WAS_LED = """SELECT greatest(pg_last_xact_replay_timestamp(), checkpoint_time)
   BETWEEN pg_postmaster_start_time() AND now() + '1 min' FROM pg_control_checkpoint()"""
@@ -47,6 +48,11 @@ _SITE_LEADS = """SELECT NOT pg_is_in_recovery()
   OR pg_read_file('patroni.dynamic.json')::json ->> 'standby_cluster' IS NULL
   AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')"""
 """A standby speaks for its site only in a failover: a new copy has that file from its source."""
+
+_SITE_FOLLOWS = """
+SELECT pg_read_file('patroni.dynamic.json')::json ->> 'standby_cluster' IS NOT NULL"""
+
+_UPTIME = "SELECT extract(epoch FROM now() - pg_postmaster_start_time())"
 
 _END_APPLICATIONS = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
   WHERE backend_type = 'client backend' AND usename <> current_user"""
@@ -100,7 +106,7 @@ class SiteGate:
         """
         closed_on, sweeps = 0, _SWEEPS
         for _ in attempts(math.inf, 0.5):
-            if os.getppid() != self.patroni or not read_postmaster(self.member.data).pid:
+            if not self._runs():
                 return
             with suppress(OSError):
                 if ask and not self._config()[0].get("standby_cluster"):
@@ -117,6 +123,28 @@ class SiteGate:
                 if sweeps:
                     self._ask_own(f"SELECT pg_reload_conf(); {_END_APPLICATIONS}")
                     sweeps -= 1
+
+    def ask_again(self) -> bool:
+        """Close if the other site has led without this one. False as long as it does not answer.
+
+        Not if that site has started later than this one: it was lost in turn, and this one may have
+        the applications' latest writes.
+        """
+        try:
+            if not self._runs() or self._config()[0].get("standby_cluster"):
+                return True
+            ask = partial(self._forced_at, uptime=float(self._ask_own(_UPTIME)[0][0]))
+        except OSError:
+            return False
+        answers = ask_all(ask, self.other["hosts"], _ANSWER_SECONDS)
+        timelines = [answer for answer in answers if isinstance(answer, int)]
+        self.forced = max(timelines, default=0)
+        if self.forced > self._timeline():
+            self.guard_logins(ask=False)
+        return bool(timelines)
+
+    def _runs(self) -> bool:
+        return os.getppid() == self.patroni and bool(read_postmaster(self.member.data).pid)
 
     def _close_if_replaced(self) -> int:
         """The other site's timeline if this site is closed, or else 0. Raises `OSError`."""
@@ -154,7 +182,8 @@ class SiteGate:
             )
         self.forced = max(timelines, default=0)
 
-    def _forced_at(self, host: str) -> int:
+    def _forced_at(self, host: str, uptime: float = 0) -> int:
+        """0 also if its server has run for less than `uptime` seconds. Raises `OSError`."""
         port = self.other.get("port", 5432)
         socket.create_connection((host, port), _REACH_SECONDS).close()
         login = {"sslrootcert": self.other["ca"], "connect_timeout": str(_ANSWER_SECONDS)}
@@ -162,8 +191,24 @@ class SiteGate:
             SqlSession(replace(self.member, port=port), host, crowded=True, **login)
         ) as session:
             if session.rows(_SITE_LEADS) != [["t"]]:
+                if session.rows(_SITE_FOLLOWS) != [["t"]]:
+                    raise OSError(f"{host} is only a standby there")
+                return 0
+            if uptime and float(session.rows(_UPTIME)[0][0]) < uptime:
                 return 0
             return last_forced_timeline(LeaderWal.of(session.rows(LEADER_WAL_QUERY)[0]))
+
+
+def keep_asking(file: str, settings: Mapping[str, Any], gate: SiteGate) -> None:
+    """Until the other site answers. `up` may bring new passwords, or end the pairing, meanwhile."""
+    for _ in attempts(math.inf, _REPEAT_SECONDS):
+        now = json.loads(Path(file).read_bytes())
+        if "other_site" not in now or os.getppid() != gate.patroni:
+            return
+        if now != settings:
+            settings, gate = now, SiteGate(now)
+        if gate.ask_again():
+            return
 
 
 def _run_gate(file: str, *argv: str) -> int:
@@ -173,6 +218,7 @@ def _run_gate(file: str, *argv: str) -> int:
     if argv and argv[0].startswith("on_"):
         if gate:
             gate.guard_logins(ask=argv[0] != "on_role_change")
+            keep_asking(file, settings, gate)
         return 0
     return run_pre_promote(file, *argv) if argv or not gate or gate.allows_promotion() else 1
 
