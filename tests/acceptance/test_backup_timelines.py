@@ -97,6 +97,23 @@ def test_the_own_line_is_followed_past_skipped_and_stray_timelines(server: Backu
     assert len(list(server.data.glob("pg_wal/*.history"))) == 5  # new standbys ask for each
 
 
+def test_trigram_indexes_of_another_processor_are_rebuilt(
+    server: BackupServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.sql("CREATE EXTENSION pg_trgm; CREATE TABLE names AS SELECT 'Žofie' AS name")
+    server.sql("CREATE INDEX alike ON names USING gin (name gin_trgm_ops)")
+    file = "SELECT pg_relation_filenode('alike')"
+    before, run = server.sql(file), BackupServer.run
+    with monkeypatch.context() as other:  # the kernel then names its 32-bit processor
+        other.setattr(
+            BackupServer, "run", lambda own, argv, **more: run(own, ["linux32", *argv], **more)
+        )
+        server.ask("backup", kind="incr")
+    restore_without_the_machine(server)
+    assert server.sql(file) != before
+    assert server.sql("SELECT count(*) FROM names WHERE name LIKE '%Žof%'") == 1
+
+
 def test_a_restore_test_that_ends_before_the_archive_fails(server: BackupServer) -> None:
     for row in range(3):
         archive_row(server, row)

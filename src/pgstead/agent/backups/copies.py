@@ -58,6 +58,7 @@ class Manifest:
     """What a backup holds: the location of each tablespace, and the bytes by key.
 
     `databases` has the bytes by key of each database's OID, and `oids` has the OIDs by name.
+    `processor` is that of the machine that took it; empty for backups of earlier releases.
     """
 
     label: str
@@ -65,6 +66,7 @@ class Manifest:
     sizes: dict[str, int]
     databases: dict[int, dict[str, int]] = field(default_factory=dict)
     oids: dict[str, int] = field(default_factory=dict)
+    processor: str = ""
 
     def left_out(self, only: Sequence[int | str]) -> list[int]:
         """The databases that a copy of `only` these does not need; none if none is named."""
@@ -121,7 +123,9 @@ def parse_manifest(label: str, text: str) -> Manifest:
         own[key] = own.get(key, 0) + size
     names = re.findall(r'^(.*)=\{"db-id":(\d+)', sections.get("db", ""), re.MULTILINE)
     locations = {oid: json.loads(one)["path"] for oid, one in targets}
-    return Manifest(label, locations, sizes, databases, {name: int(oid) for name, oid in names})
+    oids = {name: int(oid) for name, oid in names}
+    processor = re.search(r'"pgstead-processor":"(\w+)"', sections.get("metadata", ""))
+    return Manifest(label, locations, sizes, databases, oids, processor[1] if processor else "")
 
 
 def expected_sizes(

@@ -50,6 +50,7 @@ from pgstead.agent.backups.disks import (
 from pgstead.agent.backups.last_wal import archive_rest
 from pgstead.agent.backups.listing import waiting_files
 from pgstead.agent.backups.own_line import newest_timelines
+from pgstead.agent.backups.processor import rebuild_for_processor
 from pgstead.agent.backups.recovery import (
     HandStarted,
     Replay,
@@ -80,18 +81,23 @@ A restore skips that many timelines, so that a lost repository can be used again
 # How far a restore is. From _KEEPING on, the server's own folders have changed.
 _BEGUN, _RESTORED, _PAUSED, _RECOVERED, _KEEPING, _FILLING, _PLACED, _CONFIRMED = range(8)
 
-# ALTER SUBSCRIPTION would fire event triggers. The owner of a database can make a table with any of
-# these names, and an update would run its triggers and constraints as the superuser.
-_SILENCE_JOBS = """
-UPDATE pg_subscription SET subenabled = false;
-SELECT format('UPDATE ONLY %s SET %s', name, change) FROM (VALUES
-  ('cron.job', 'active = false'),
-  ('pgagent.pga_job', 'jobenabled = false'),
-  ('_timescaledb_config.bgw_job', 'scheduled = false'),
-  ('_timescaledb_catalog.bgw_job', 'scheduled = false')
-) AS jobs (name, change)
+DISABLE_SUBSCRIPTIONS = "UPDATE pg_subscription SET subenabled = false"
+"""ALTER SUBSCRIPTION would fire event triggers."""
+
+# The owner of a database can make a table with any of these names, and an update would run its
+# triggers and constraints as the superuser.
+JOB_TABLES = """
+SELECT name, switch FROM (VALUES
+  ('cron.job', 'active'),
+  ('pgagent.pga_job', 'jobenabled'),
+  ('_timescaledb_config.bgw_job', 'scheduled'),
+  ('_timescaledb_catalog.bgw_job', 'scheduled')
+) AS jobs (name, switch)
 JOIN pg_class ON pg_class.oid = to_regclass(name) JOIN pg_roles ON pg_roles.oid = relowner
-WHERE relkind = 'r' AND rolsuper \\gexec
+WHERE relkind = 'r' AND rolsuper"""
+
+_SILENCE_JOBS = f"""{DISABLE_SUBSCRIPTIONS};
+SELECT format('UPDATE ONLY %s SET %s = false', name, switch) FROM ({JOB_TABLES}) AS tables \\gexec
 """
 
 _LAST_COMMIT = re.compile(r"ast completed transaction was at log time ([-\d]+ [\d:.]+[-+][\d:]+)")
@@ -152,6 +158,7 @@ class RestoreJournal:
     limits: dict[str, str] = field(default_factory=dict)
     settings: dict[str, str] = field(default_factory=dict)
     remarks: list[str] = field(default_factory=list)
+    processor: str = ""
     last_commit: str | None = None
 
     def reach(self, phase: int) -> None:
@@ -386,6 +393,7 @@ def _restore_anew(server: Server, request: RestoreRequest) -> tuple[Copy, Restor
     for label in request.labels:
         with skipping_damaged(label, request.labels, journal.remarks):
             manifest, folders = read_manifest(server, label), copy.folders
+            journal.processor = manifest.processor
             _lay_out(server, copy, journal, request, manifest)
             for folder in set(folders) - set(copy.folders):
                 remove_path(folder)
@@ -436,6 +444,7 @@ def _recover(
             journal.reach(_PAUSED)
             return
         _check_prepared(postgres, int(settings["max_prepared_transactions"]))
+        journal.remarks += rebuild_for_processor(postgres, journal.processor)
         if request.staging:
             forget_passwords(postgres)
         postgres.set_passwords()

@@ -102,9 +102,10 @@ def _rotate_logs(server: Server) -> None:
 def _backed_up(server: Server, kind: str, reason: str) -> bool:
     """Run pgBackRest, and watch its progress. False if another one has the lock."""
     _rotate_logs(server)
-    why = [f"--annotation=pgstead-reason={reason}"] if reason else []
+    notes = [f"--annotation=pgstead-processor={os.uname().machine}"]
+    notes += [f"--annotation=pgstead-reason={reason}"] if reason else []
     blocks = ["--repo1-block"] if 0 < server.blocks_from <= data_version(server.data) else []
-    words = server.backrest_words(f"--type={kind}", *_BACKUP_OPTIONS, *blocks, *why, "backup")
+    words = server.backrest_words(f"--type={kind}", *_BACKUP_OPTIONS, *blocks, *notes, "backup")
     errors = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115
     with errors, with_fit_names(server) as source:
         process = start_program(words, source.environment(), stderr=errors, start_new_session=True)
