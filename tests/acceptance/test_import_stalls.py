@@ -15,8 +15,9 @@ import pytest
 
 from pgstead.clusters.imports.sides import ServerError, Side, source_of
 from pgstead.clusters.imports.watchdog import Patience
-from pgstead.errors import PgsteadError
+from pgstead.errors import NotReady, PgsteadError
 from pgstead.operations.imports import steps
+from pgstead.reach import work
 from support.imports import (
     LEFT_IN_SOURCE,
     NEEDS_SERVERS,
@@ -26,6 +27,7 @@ from support.imports import (
     admin,
     application,
     both_sides,
+    empty_sides,
     importing,
     selling,
     source,
@@ -83,6 +85,30 @@ def test_a_statement_of_an_import_is_ended_only_if_it_gets_nowhere(open_folder: 
             assert side.patience.unconfirmed
             with replace(side, confirms=False).database("postgres") as session:
                 assert session.value("SELECT lo_unlink(7)") == 1
+
+
+def test_a_restore_that_gets_nowhere_is_ended(
+    own_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def say(line: str) -> None:
+        if "restore rows" in line:
+            asked = "SELECT datname FROM pg_database WHERE datname LIKE 'pgstead_import%'"
+            copy = sql(sides.admin, asked, "postgres")
+            holder = lasting.enter_context(psycopg.connect(sides.admin, dbname=copy))
+            holder.execute("LOCK orders IN SHARE MODE")
+
+    with empty_sides(own_folder) as sides:
+        sides.create("CREATE TABLE orders AS SELECT 1 AS id")
+        stack = sides.stack
+        monkeypatch.setattr(work, "PATIENCE", 30.0)
+        monkeypatch.setenv("HOME", str(stack.folder / "home"))
+        with ExitStack() as lasting, pytest.raises(NotReady, match="waiting for the import of"):
+            steps.start(stack.file, url=sides.source.uri(), accept=lambda _: True, say=say)
+        importing(stack)
+        sql(sides.source.uri(), "ALTER TABLE orders REPLICA IDENTITY NOTHING")
+        assert "refuse updates and deletes in the source: public.orders;" in str(stack.status())
+        importing(stack)
+        assert sql(sides.source.uri(), "UPDATE orders SET id = 2 RETURNING id") == 2
 
 
 def test_the_side_that_served_serves_again_when_an_import_gets_nowhere(own_folder: Path) -> None:

@@ -125,6 +125,16 @@ def publish(source: Database, tables: Sequence[Table]) -> None:
     )
 
 
+def refusing_updates(source: Database) -> list[str]:
+    """The published tables that have lost their key since."""
+    return source.column(
+        f"SET jit = off; SELECT oid::regclass::text FROM {fallback.PUBLISHED}"
+        " WHERE identity IS NULL AND relreplident <> 'f' AND oid IN (SELECT prrelid"
+        " FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid"
+        f" WHERE pubname = '{NAME}') ORDER BY 1"
+    )
+
+
 def unpublish(database: Database, identities: Mapping[str, str]) -> None:
     """Undo `publish`; `identities` are what the tables had before. A user's later choice stays."""
     database.rows(f"DROP PUBLICATION IF EXISTS {NAME}")

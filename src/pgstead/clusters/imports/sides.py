@@ -32,6 +32,14 @@ SOURCE, TARGET = "the source", "the target"
 READING = {"row_security": "off", "lc_monetary": "C", "xmloption": "content"}
 """With these, a policy that would hide rows is an error, and both sides print a row alike."""
 
+# A program works only if a session that serves it does. The processor time is in proc(5); only
+# whole seconds count, which is more than a session needs that just looks.
+SESSIONS_WORK = r"""
+SELECT pid, (ticks[1]::int8 + ticks[2]::int8) / 100 FROM pg_stat_activity,
+  pg_read_file('/proc/' || pid || '/stat', 0, 4096, true) AS stat,
+  regexp_match(stat, '\)(?: \S+){11} (\d+) (\d+)') ticks
+WHERE backend_type IN ('client backend', 'parallel worker') AND ticks IS NOT NULL"""
+
 _PATIENCE = {
     "connect_timeout": "10",
     "keepalives_idle": "10",

@@ -15,7 +15,7 @@ from pgstead.agent.backups.held_commit import HELD
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.postgres.pgoptions import pgoptions
-from pgstead.clusters.imports.sides import Database, ServerError, Side, literal
+from pgstead.clusters.imports.sides import SESSIONS_WORK, Database, ServerError, Side, literal
 from pgstead.errors import NotReady
 from pgstead.platforms.base import Platform
 from pgstead.reach import work
@@ -39,14 +39,6 @@ cat > {{file}} || {{{{ rm -f {{file}}; exit 1; }}}}"""
 
 _PREPARED = f"""
 SELECT gid FROM pg_prepared_xacts WHERE database = current_database() AND gid <> '{HELD}'"""
-
-# A program works only if a session that serves it does. The processor time is in proc(5); only
-# whole seconds count, which is more than a session needs that just looks.
-_WORK = r"""
-SELECT pid, (ticks[1]::int8 + ticks[2]::int8) / 100 FROM pg_stat_activity,
-  pg_read_file('/proc/' || pid || '/stat', 0, 4096, true) AS stat,
-  regexp_match(stat, '\)(?: \S+){11} (\d+) (\d+)') ticks
-WHERE backend_type IN ('client backend', 'parallel worker') AND ticks IS NOT NULL"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +84,7 @@ class OldCopy:
         def progress() -> Iterator[Amount]:
             yield from shown()
             own = f" AND application_name = '{self.leader.application}'"
-            for side, asked in ((self.side, _WORK), (self.leader, _WORK + own)):
+            for side, asked in ((self.side, SESSIONS_WORK), (self.leader, SESSIONS_WORK + own)):
                 with side.database("postgres") as server:
                     seconds.update(((side.title, pid), used) for pid, used in server.rows(asked))
             yield Amount("processor", sum(seconds.values()), is_shown=False)

@@ -8,7 +8,8 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -21,20 +22,24 @@ from cryptography.hazmat.primitives.serialization import (
 from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, redaction
+from pgstead.agent.common.progress import Amount
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.clients.postgres import CONNECT_SECONDS, Login, verified
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports.sides import (
     NAME,
     READING,
+    SESSIONS_WORK,
     TARGET,
     Database,
     ServerError,
     Side,
+    literal,
     source_of,
 )
 from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import Target, find_primary, targets, wait_primary
+from pgstead.computer import is_linux
 from pgstead.connection import passfile_line
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
 from pgstead.errors import CommandFailed, NotReady, PgsteadError, PlatformError, SpecError
@@ -43,6 +48,7 @@ from pgstead.modules.parts.scripts import python
 from pgstead.modules.patroni_server.machine import SOCKETS
 from pgstead.operations.session import Session
 from pgstead.pem_files import pem_file
+from pgstead.reach import work
 from pgstead.reach.base import real_path
 from pgstead.spec.text_encoding import NotText, decoded
 from pgstead.waiting import interruption
@@ -54,6 +60,13 @@ HOMES = ("postgres", "template1", "defaultdb")
 
 _FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")
 _OF_THIS_COMPUTER = ("password", "sslpassword", "passfile", "service", "options")
+
+# Its login may not read processor times.
+_SOURCE_WORKS = f"""
+SELECT true FROM pg_stat_activity
+WHERE application_name = '{NAME}' AND datname = current_database() AND pid <> pg_backend_pid()
+  AND backend_type = 'client backend' AND state = 'active'
+  AND coalesce(wait_event_type, 'IO') = 'IO'"""
 
 
 def given_url(file: Path | None) -> str | None:
@@ -244,7 +257,11 @@ class Ends:
         return make_conninfo(**{"connect_timeout": "10", **self._from_leader, **files, **more})
 
     def call(self, verb: str, database: str, copy: str = NAME, **more: str) -> Any:
-        """What `agent/imports/dump.py` answers on the leader. Raises `CommandFailed`."""
+        """What `agent/imports/dump.py` answers on the leader.
+
+        Raises `CommandFailed`, or `NotReady` once nothing works on it any more. `clean_machines`
+        then ends the program.
+        """
         role, given = self.servers.access.superuser, self.source.parameters
         own = passfile_line(role.name, role.password).replace("*:*:*:", f"*:*:{copy}:", 1)
         lines = own + passfile_line(given["user"], given.get("password", ""))
@@ -256,7 +273,41 @@ class Ends:
             "source": make_conninfo(**{**self._from_leader, "dbname": database}),
             "target": make_conninfo(**target, user=role.name, dbname=copy),
         }
-        return self._run(self.leader, verb, options | more)
+        run = partial(self._run, self.leader, verb, options | more)
+        has_proc = self.session.stack.platform.is_remote or is_linux()
+        try:
+            return work.call_patiently(
+                run,
+                self._progress(database, copy),
+                what=f"the import of {database}",
+                patience=work.PATIENCE if has_proc else LONGEST,
+            )
+        except NotReady as error:
+            error.hint = (
+                f"look for a lock, a disk or a network that hangs at {self.leader} or the source,"
+                " and run the same command again; `pgstead import --back` frees the source"
+            )
+            raise
+
+    def _progress(self, database: str, copy: str) -> Callable[[], Iterator[Amount]]:
+        """The work of pg_dump or pg_restore, and of their sessions. Any side may be silent."""
+        reach = self.session.platform.reach(self.leader)
+        folder = path(self._beside_data(self.leader, ".import"))
+        seconds: dict[int, int] = {}
+        busy = count()
+
+        def progress() -> Iterator[Amount]:
+            with suppress(PgsteadError):
+                ticks = work.read_work(reach, folder, of_others=True).ticks
+                yield Amount("programs", ticks, is_shown=False)
+            with suppress(PgsteadError), self.target.database("postgres") as server:
+                seconds.update(server.rows(f"{SESSIONS_WORK} AND datname = {literal(copy)}"))
+                yield Amount("target", sum(seconds.values()), is_shown=False)
+            with suppress(PgsteadError), self.source.database(database) as server:
+                if server.value(_SOURCE_WORKS):
+                    yield Amount("source", next(busy), is_shown=False)
+
+        return progress
 
     def _run(self, machine: str, verb: str, options: dict[str, str]) -> Any:
         given = json.dumps({"data": path(self._beside_data(machine)), **options})

@@ -137,6 +137,14 @@ def _new_tables(ends: Ends, one: Moving) -> list[str]:
     return []
 
 
+def _refusing_updates(ends: Ends, one: Moving) -> list[str]:
+    with suppress(ServerError):
+        if one.follows and ends.session.is_idle:
+            with ends.source.database(one.source) as source:
+                return replication.refusing_updates(source)
+    return []
+
+
 def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
     title = f"import of {one.source}"
     slot = replication.slot(source, one.own) if one.follows else None
@@ -146,6 +154,12 @@ def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
         yield _problem(f"{title} was interrupted{keeps}: {ways}")
     elif not one.copied:
         yield f"{title}: copying{_share(ends, source, one)}"
+    elif refusing := _refusing_updates(ends, one):
+        yield _problem(
+            f"{title}: these tables have lost their key, and refuse updates and deletes in the"
+            f" source: {some(refusing)}; give them REPLICA IDENTITY FULL there, or run"
+            " `pgstead import` again"
+        )
     elif new := _new_tables(ends, one):
         yield _problem(
             f"{title} lacks the source's new tables {some(new)}{keeps}: `pgstead import` copies it"
