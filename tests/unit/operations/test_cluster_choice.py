@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -64,3 +66,17 @@ def test_a_switchover_asks_only_the_named_cluster(
         stack.file, to, accept=lambda *names: bool(asked.append(names)), cluster=cluster
     )
     assert asked == [("books-1", "books-2")]
+
+
+def test_a_member_of_a_second_site_is_named_by_its_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    members = {machine: Mock() for machine in ("postgres-1", "postgres-2")}
+    members["postgres-2"].name = "west-postgres-2"
+    leader = ClusterMember("west-postgres-1", "standby_leader", "streaming")
+    view = ClusterView("west", (leader, ClusterMember("west-postgres-2", "replica", "streaming")))
+    monkeypatch.setattr(switchover, "open_session", MagicMock())
+    monkeypatch.setattr(switchover, "chosen_cluster", lambda *_: Mock(members=members))
+    monkeypatch.setattr(switchover, "view_of", lambda _: view)
+    monkeypatch.setattr(switchover, "awaits_promotion", lambda *_: False)
+    accept = Mock(return_value=False)
+    switchover.switchover(Path("west.yaml"), "postgres-2", accept=accept)
+    accept.assert_called_once_with("west-postgres-1", "west-postgres-2")

@@ -49,6 +49,8 @@ def switchover(
         leader = view.leader
         if leader is None or awaits_promotion(scope, leader.name):
             raise NotReady("there is no leader to replace", hint="see `pgstead status`")
+        if to and to in scope.members and view.member(to) is None:  # as at a second site
+            to = scope.members[to].name
         if to and view.member(to) is None:
             _refuse_host(session, scope, to)
         candidates = (to,) if to else _candidates(view)

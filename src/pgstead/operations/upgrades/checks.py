@@ -23,7 +23,7 @@ from pgstead.operations.planning.package_sources import check_machines
 from pgstead.operations.planning.preflight import check_start
 from pgstead.operations.upgrades.members import Members
 from pgstead.parallel import for_each
-from pgstead.waiting import waiting_for
+from pgstead.waiting import waiting_for, working
 
 WRITES_STOP = 9.0
 """Seconds that writes stop, besides those for the schema; see docs/upgrades.md."""
@@ -213,7 +213,8 @@ class Checks(Members):
             early, _ = self._changed(machine)
             if early:
                 for step in self.session.platform.update(self.wanted[machine], early):
-                    step.run()
+                    with working(step.title):
+                        step.run()
             program = f"{self._programs(self.note.new)}/pg_upgrade"
             if self.session.platform.reach(machine).run(["test", "-x", program]).code != 0:
                 raise MissingSoftware(
