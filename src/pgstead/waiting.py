@@ -136,9 +136,26 @@ def waiting_for_command(machine: str, deadline: float) -> Iterator[None]:
         yield
 
 
+_must_finish: contextvars.ContextVar[Callable[[], bool]] = contextvars.ContextVar(
+    "must_finish", default=bool
+)
+
+
+@contextmanager
+def uninterrupted(must_finish: Callable[[], bool]) -> Iterator[None]:
+    """Ctrl-C ends no wait in here while the work `must_finish`."""
+    token = _must_finish.set(must_finish)
+    try:
+        yield
+    finally:
+        _must_finish.reset(token)
+
+
 def pause(seconds: float) -> None:
     """Sleep. Raises `Interrupted` once the user wants the work to stop."""
-    if interruption.wait(seconds):
+    if _must_finish.get()():
+        time.sleep(seconds)
+    elif interruption.wait(seconds):
         raise Interrupted("stopped; what was done is recorded", hint=AGAIN)
 
 

@@ -13,8 +13,9 @@ import psycopg
 import pytest
 
 from pgstead.clusters.groups import patch_config
+from pgstead.clusters.promotion import wait_leading
 from pgstead.operations.sites.pair import open_pair
-from pgstead.operations.sites.promote import Promotion
+from pgstead.operations.sites.promote import Promotion, Wanted
 from support import lived_in
 from support.backups import backed_up
 from support.hosts.fixtures import hosts
@@ -222,16 +223,49 @@ def test_it_follows_a_failover_that_loses_writes(
 def test_a_copy_is_tried_while_the_source_runs_on(
     own_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with debian_style() as source, stack_in(own_folder, "t-url") as shop:
+    def write(follow: dict[str, str] | None) -> None:
+        given = cluster(follow)
+        shop.write(given | {"postgres": given["postgres"] | {"extensions": ["pg_cron"]}})
+
+    with (
+        debian_style(shared_preload_libraries="pg_cron") as source,
+        debian_style(wal_level="logical") as publisher,
+        stack_in(own_folder, "t-url") as shop,
+    ):
         monkeypatch.setenv("OLD", source.url)
-        shop.write(cluster(URL))
+        publisher.sql("CREATE TABLE fed (id int)", "CREATE PUBLICATION feed FOR TABLE fed")
+        source.sql(
+            "CREATE TABLE fed (id int)",
+            f"CREATE SUBSCRIPTION feed CONNECTION '{publisher.url}' PUBLICATION feed",
+            "CREATE EXTENSION pg_cron",
+            "SELECT cron.schedule('* * * * *', 'SELECT')",
+        )
+        write(URL)
         shop.up()
         assert "follows the source at 127.0.0.1" in said(shop, "status", code=0)
-        shop.write(cluster(None))
+        write(None)
         assert "pg_drop_replication_slot" in said(shop, "up", "--yes", code=0)
         assert "--accept-loss" in said(shop, "promote", "--yes", code=1)
-        said(shop, "promote", "--yes", "--accept-loss", code=0)
+        source.stop()  # the copy could take its slot at the publisher now
+        publisher.sql("INSERT INTO fed VALUES (1)")
+        with session_of(shop) as session, open_pair(session, "promote") as pair:
+            work = Promotion(pair, Wanted(accept_loss=True))
+            assert "subscription feed in postgres, 1 of the jobs" in str(work.plan().warnings)
+            for step in islice(work.steps(), 2):  # then it is killed
+                step.run()
+            wait_leading(pair.here)
+        assert "enable these" in said(shop, "promote", "--yes", "--accept-loss", code=0)
+        assert "has no second site" in said(shop, "promote", "--yes", "--accept-loss")
         shop.up()
+        assert not shop.plan()
+        state = """SELECT (SELECT count(*) FROM fed), (SELECT bool_or(active) FROM cron.job),
+          (SELECT bool_or(subenabled) FROM pg_subscription),
+          current_setting('max_logical_replication_workers') <> '0',
+          current_setting('shared_preload_libraries') ~ 'pg_cron'"""
+        with psycopg.connect(shop.dsn("--admin", "--database", "postgres")) as copy:
+            assert copy.execute(state).fetchall() == [(0, False, False, True, True)]
+        source.start()
+        eventually(lambda: source.sql("TABLE fed") == [(1,)], 60)
         with psycopg.connect(shop.dsn()) as application:
             application.execute("CREATE TABLE tried ()")
         source.sql("CREATE TABLE goes_on ()")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -225,6 +226,71 @@ def test_a_closed_site_leads_again_if_the_promoted_one_is_lost_too(ordered: Site
         assert "is back, and closed" in refused(other)
         assert execute(other.dsn(), "SELECT pg_is_in_recovery()") == [False]
     assert promote(first, "--discard", second.name)["other_follows"]
+
+
+@pytest.mark.exhaustive
+def test_a_lost_site_closes_once_it_can_ask(ordered: Sites) -> None:
+    lost, other = ordered
+    ask(lost, "DROP TABLE IF EXISTS whose; CREATE TABLE whose (site text)")
+    lost.run("stop", str(lost.file), "--yes")
+    promote(other, "--accept-loss")
+    hooks = {file: file.read_text() for file in lost.root.glob("machines/*/etc/patroni/hooks.json")}
+    late = {}
+    for file, text in hooks.items():  # it cannot ask until the other site's authority is there
+        settings = json.loads(text)
+        authority = Path(settings["other_site"]["ca"])
+        late[authority] = authority.with_suffix(".late")
+        settings["other_site"]["ca"] = str(late[authority])
+        file.write_text(json.dumps(settings))
+    lost.run("start", str(lost.file), code=None)
+    wait(partial(inserts, lost), deadline=60, what="the lost site to take writes")
+    for authority, link in late.items():
+        link.symlink_to(authority)
+    closed = f"{lost.name} is closed to applications"
+    wait(lambda: closed in str(lost.status()), deadline=90, what="the site to be closed")
+    wait(lambda: not inserts(lost), deadline=60, what="its writes to stop")
+    for file, text in hooks.items():
+        file.write_text(text)
+    assert promote(other, "--discard", lost.name)["other_follows"]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP], ids=["ctrl-c", "hangup"])
+def test_a_signal_does_not_leave_both_sites_closed(ordered: Sites, number: int) -> None:
+    first, second = ordered
+    with writing(first, second) as ledger:
+        with second.start("promote", str(second.file), "--yes") as command:
+            assert command.stderr is not None
+            assert any("has the last record" in line for line in command.stderr)
+            command.send_signal(number)
+            command.communicate(timeout=300)
+        assert command.returncode == (130 if number == signal.SIGINT else 0)
+        assert ask(second, "SELECT pg_is_in_recovery()") == [False]
+        ledger.goes_on()
+        assert not ledger.lost(second.dsn())
+
+
+@pytest.mark.exhaustive
+def test_a_password_that_the_other_site_was_not_told_stays(own_folder: Path) -> None:
+    with two_sites(own_folder, "t-stale") as (first, second):
+        second.run("switchover", str(second.file), "--yes", "--to", standby_of(second))
+        second.write(following(first, with_postgres(parameters={"work_mem": "9MB"})))
+        first.write(SMALL, passwords={"application": {"generation": 2}})
+        assert "not brought up to date" in first.run("up", str(first.file), "--yes").stderr
+        verifier = "SELECT rolpassword FROM pg_authid WHERE rolname = 'app'"
+        renewed = ask(first, verifier)
+        assert "has another password for app" in refused(second)
+        first.run("stop", str(first.file), "--yes")
+        assert "password of app" in str(promote(second, "--accept-loss")["warnings"])
+        second.up()
+        assert ask(second, verifier) == renewed
+        assert execute(second.dsn(), "SELECT 1") == [1]
+        assert second.plan() == {}
+
+
+def standby_of(site: Stack) -> str:
+    """By the name that `status` shows."""
+    return next(name for name, role in site.roles().items() if "leader" not in role)
 
 
 def inserts(site: Stack) -> bool:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.agent.common.units import counted, format_size
+from pgstead.cli import signals
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, telling
 from pgstead.errors import SpecError
@@ -113,6 +114,7 @@ def import_(
         return 1 if checked.problems else 0
     with telling():
         if cut_over or back or finish:
+            signals.outlive_terminal()
             step = steps.back if back else steps.finish
             step = partial(steps.cut_over, force=force) if cut_over else step
             done = step(file, url=url, accept=lambda asked: confirm(asked, yes=yes), say=say)

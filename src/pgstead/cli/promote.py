@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from pgstead.cli import signals
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling, warn
 
@@ -58,6 +59,7 @@ def promote(
         question = QUESTIONS["stop" if planned.stops else planned.way]
         return confirm(question.format(**asdict(planned), hosts=", ".join(planned.stops)), yes=yes)
 
+    signals.outlive_terminal()
     with telling():
         wanted = Wanted(accept_loss, discard, new_copy)
         done = run(file, wanted, accept=accept, say=say, tell=stopping)

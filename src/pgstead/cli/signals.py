@@ -82,3 +82,12 @@ def take_hangup() -> None:
     """Treat a closed terminal like Ctrl-C, for commands that must clean up first."""
     if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
         signal.signal(signal.SIGHUP, signal.getsignal(signal.SIGTERM))
+
+
+def outlive_terminal() -> None:
+    """Go on if the terminal closes, for commands during which no server takes writes.
+
+    Cleaning up would not do: the shell and the kernel each send SIGHUP, and a second signal kills.
+    """
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+        signal.signal(signal.SIGHUP, lambda *_: None)  # programs would inherit SIG_IGN

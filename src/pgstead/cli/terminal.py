@@ -49,7 +49,8 @@ def _console(*, stderr: bool) -> Console:
 
 def say(title: str) -> None:
     """Print what is being done, on standard error."""
-    err().print(title)
+    with suppress(OSError):  # the terminal was closed
+        err().print(title)
 
 
 def print_json(document: Any) -> None:

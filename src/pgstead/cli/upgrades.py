@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from pgstead.cli import signals
 from pgstead.cli.arguments import (
     DEFAULT_FILE,
     Drain,
@@ -98,6 +99,7 @@ def upgrade(
             err().print(line)
         return confirm("Upgrade now?", yes=yes)
 
+    signals.outlive_terminal()
     with telling():
         done = major_upgrade.upgrade(file, accept=accept, say=say, tell=stopping)
     _show_upgraded(done, form)
@@ -126,8 +128,9 @@ def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> 
         way = seen.way
         returning = (
             f"Roll {name} back to PostgreSQL {way.old}? Then {way.follower} leads, and standbys and"
-            " subscribers have to copy all data again. Writes stop for some seconds; with strict"
-            " replication, they wait until the first standby has its copy."
+            " subscribers have to copy all data again. Unlogged tables lose their rows. Writes stop"
+            " for some seconds; with strict replication, they wait until the first standby has its"
+            " copy."
         )
         staying = (
             f"Delete the data of PostgreSQL {way.old} on {way.follower}?"
@@ -135,6 +138,7 @@ def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> 
         )
         return confirm(returning if back else staying, yes=yes)
 
+    signals.outlive_terminal()
     with telling():
         if back:
             done = fallback.back(file, accept=accept, say=say, tell=stopping)

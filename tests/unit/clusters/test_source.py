@@ -34,7 +34,7 @@ FOLLOWER = Follower(
 def said(settings: dict[str, Setting] | None = None, **other: Any) -> list[str]:
     """Without the slot that `up` creates."""
     source = Source(15, SETTINGS | (settings or {}), {"postgres": POSTGRES}, [LINE])
-    found = findings(replace(source, **other), replace(FOLLOWER, libc="2.36"))
+    found = findings(replace(source, **other), replace(FOLLOWER, libc="2.36", processor="amd64"))
     return [
         f"{'refused' if isinstance(one, Obstacle) else 'warned'}: {one}"
         for one in found
@@ -67,6 +67,8 @@ def postgres(**other: Any) -> dict[str, Any]:
         ({"locales": {"de_DE.utf8": "shop"}, "libc": "2.31"}, "warned: the source has glibc 2.31"),
         ({"locales": {"sv_SE.utf8": "shop"}, "libc": "2.36"}, "refused: database shop needs"),
         ({"without_tls": ["shop"]}, "warned: the cluster refuses clients without TLS"),
+        ({"processor": "aarch64"}, "refused: the source runs on aarch64"),
+        ({"processor": "x86_64", "unlisted": 1}, "warned: the source has standbys"),
         ({"unlisted": 1}, "warned: the source has standbys"),
         ({"settings": {"synchronous_standby_names": Setting("ANY 1 (*)")}}, "warned: with *"),
         ({"tablespaces": ["fast"]}, "refused: the source has tablespaces"),

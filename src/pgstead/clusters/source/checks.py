@@ -23,6 +23,7 @@ _LOGINS = ("postgres", "replicator")
 _PRELOAD = "shared_preload_libraries"
 _OF_THE_MACHINE = ("archive_", "stats_temp_directory", "unix_socket_", "krb_", "syslog_")
 _EVERYWHERE = ("c", "posix", "c.utf8")
+_FAMILIES = {"x86_64": "x86", "amd64": "x86", "aarch64": "ARM", "arm64": "ARM"}
 _NEW_ORDER = (2, 28)
 """This version of glibc changed the order of nearly all languages."""
 
@@ -35,7 +36,7 @@ class Obstacle(str):
 
 @dataclass(frozen=True, slots=True)
 class Follower:
-    """The new cluster. `libc` is None if its machines cannot be asked yet.
+    """The new cluster. `libc` and `processor` are None if its machines cannot be asked yet.
 
     It `rewinds` if the source has several servers: their failover may lose what it has already.
     """
@@ -49,6 +50,7 @@ class Follower:
     extensions: Collection[str] = ()
     libc: str | None = None
     rewinds: bool = False
+    processor: str | None = None
 
     @property
     def logins(self) -> list[Role]:
@@ -76,6 +78,7 @@ def findings(source: Source, follower: Follower) -> list[str]:
         _slot,
         _standbys,
         _locales,
+        _processor,
         _clients,
         _contents,
     )
@@ -312,6 +315,21 @@ def _locales(source: Source, follower: Follower) -> Iterator[str]:
         )
     elif theirs != ours:
         yield f"the source has glibc {theirs}, and the members have {ours}; {rebuild}"
+
+
+def other_processor(theirs: str | None, ours: str | None) -> str:
+    """Why data files should not be copied; empty unless one is x86 and the other is ARM."""
+    if {_FAMILIES.get(one or "") for one in (theirs, ours)} != {"x86", "ARM"}:
+        return ""
+    return (
+        f"runs on {theirs}, and the members would run on {ours}, where indexes such as those of"
+        " pg_trgm miss rows; use the same architecture, or `pgstead import`"
+    )
+
+
+def _processor(source: Source, follower: Follower) -> Iterator[str]:
+    if words := other_processor(source.processor, follower.processor):
+        yield Obstacle(f"the source {words}")
 
 
 def _has_new_order(version: str) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -104,6 +105,13 @@ class Source:
     unlogged: Sequence[str] = ()
     without_tls: Sequence[str] = ()
     unlisted: int = 0
+    processor: str | None = None
+
+
+def processor_of(server: PostgresClient) -> str | None:
+    """The one that its PostgreSQL was built for, such as x86_64; None if it does not say."""
+    found = re.search(r" on (\w+)-", server.rows("select version()")[0][0])
+    return found[1] if found else None
 
 
 def answers(host: str, port: int | str, seconds: int = PING_SECONDS) -> bool:
@@ -212,6 +220,7 @@ def read(url: SourceUrl) -> Source:
             unlogged=unlogged,
             without_tls=[name for (name,) in server.rows(_WITHOUT_TLS)],
             unlisted=max(server.rows(STANDBYS)[0][0] + 1 - len(url.hosts), 0),
+            processor=processor_of(server),
         )
 
 

@@ -22,7 +22,7 @@ from pgstead.engine.resource import Unknown
 from pgstead.errors import PgsteadError
 from pgstead.membership import PostgresAccess
 from pgstead.modules.connections.budget import POOLERS, SUPERUSERS
-from pgstead.modules.sites import pairing_of
+from pgstead.modules.sites import PASSWORD, pairing_of
 from pgstead.modules.tuning.sizing import GB, MODEST, Share, sized
 from pgstead.operations.session import Session
 from pgstead.operations.sites import discovery
@@ -207,6 +207,11 @@ def _coming_back(change: Change) -> Iterator[str]:
             yield (
                 f"{_subject(one.key)} did not exist when this site was promoted; if it was dropped"
                 " at the other site, take it out of this stack file, or `up` creates it again"
+            )
+        elif one.key.startswith(PASSWORD) and recorded.get(one.key) == _TAKEN_OVER:
+            yield (
+                f"role {one.key.removeprefix(PASSWORD)} had another password when this site was"
+                " promoted; if applications use that one, give it in this stack file"
             )
 
 

@@ -7,8 +7,9 @@ work while that side is gone. `other_site` changes the other side.
 from __future__ import annotations
 
 import os
+import platform
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -17,10 +18,12 @@ from typing import Any
 from pydantic import SecretStr
 
 from pgstead import certificates, redaction, spec
+from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.groups import PatroniScope, status_of, was_made
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni.sites import follows
 from pgstead.clusters.source import server as source_server
+from pgstead.clusters.source.checks import other_processor
 from pgstead.errors import ClientError, PgsteadError, Refused, StateError
 from pgstead.membership import OWN_SLOTS, SITE_SLOT, OtherSite
 from pgstead.modules.parts.postgresql import materials_key
@@ -376,6 +379,17 @@ def _check_partner(
         if version and numbers(version)[:2] < OLDEST_PATRONI:
             words = f"both sites need Patroni 4.1 or newer, not {version}"
             raise session.stack.source.error((*AT, "stack"), words)
+    if words := other_processor(_ask_any(scope, source_server.processor_of), processor(session)):
+        raise session.stack.source.error((*AT, "stack"), f"{other.stack.name} {words}")
+
+
+def processor(session: Session) -> str | None:
+    """That of the stack's PostgreSQL. A virtual machine cannot be asked before it exists."""
+    from pgstead.platforms.hosts.platform import HostsPlatform  # noqa: PLC0415 - start-up time
+
+    if isinstance(session.platform, HostsPlatform):
+        return session.platform.systems.servers_architecture()
+    return platform.machine() if session.platform.kind == "local" else None
 
 
 def _misfit(session: Session, other: Session, theirs: Pairing) -> str | None:
@@ -398,9 +412,14 @@ def _misfit(session: Session, other: Session, theirs: Pairing) -> str | None:
 
 def _identifier(scope: PatroniScope) -> int | None:
     """The number that a cluster's data got from initdb, and every copy shares."""
+    query = "select system_identifier from pg_control_system()"
+    return _ask_any(scope, lambda server: int(server.last_value(query)))
+
+
+def _ask_any[T](scope: PatroniScope, ask: Callable[[PostgresClient], T]) -> T | None:
     for member in scope.members.values():
         with suppress(ClientError), slots.as_superuser(scope, member) as server:
-            return int(server.rows("select system_identifier from pg_control_system()")[0][0])
+            return ask(server)
     return None
 
 
@@ -454,11 +473,42 @@ def inherit(session: Session) -> None:
         if _is_overruled(session, key, other, pairing):
             what = key.replace(PASSWORD, "the password of ").removeprefix(LIMIT)
             session.warn(f"{what} stays as it is at {other.name}, which leads: change it there")
-    if differing:
-        replaced = {key: one for key, one in pairing.replaced.items() if key not in differing}
-        inherited = {**pairing.inherited, **differing}
+    _take_over(session, differing)
+
+
+def _take_over(session: Session, values: Mapping[str, str]) -> None:
+    if values:
+        pairing = pairing_of(session.materials)
+        replaced = {key: one for key, one in pairing.replaced.items() if key not in values}
+        inherited = {**pairing.inherited, **values}
         keep_pairing(session.materials, replace(pairing, inherited=inherited, replaced=replaced))
         session.invalidate("machines")
+
+
+def stale_passwords(session: Session, other: Session) -> dict[str, str]:
+    """By role, the passwords of the `other` site that this one lacks."""
+    known, theirs = pairing_of(session.materials).other, pairing_of(other.materials).published
+    if known is None or theirs is None or theirs.stack_id != known.stack_id:
+        return {}
+    return {
+        key.removeprefix(PASSWORD): theirs.values[key]
+        for key, own in describe(session).values.items()
+        if key.startswith(PASSWORD) and theirs.values.get(key, own) != own
+    }
+
+
+def take_over_passwords(session: Session) -> tuple[str, ...]:
+    """Keep the `stale_passwords` in the state, for the next `up`; gives their roles.
+
+    There are none if the other site's state is not here.
+    """
+    stale: dict[str, str] = {}
+    with suppress(PgsteadError), open_other(session) as other:
+        stale = stale_passwords(session, other)
+    if stale:
+        _take_over(session, {PASSWORD + role: one for role, one in stale.items()})
+        session.materials.save()
+    return tuple(stale)
 
 
 def _is_overruled(session: Session, key: str, other: OtherSite, pairing: Pairing) -> bool:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.sites import follows
+from pgstead.clusters.postgres import jobs
 from pgstead.clusters.promotion import PatroniSite, Seen
 from pgstead.clusters.source.server import answers
 from pgstead.errors import PgsteadError, SpecError, StateError
@@ -85,7 +86,7 @@ def open_pair(session: Session, command: str, *, even_silent: bool = False) -> I
     """
     session.use_running()
     scope = scope_of(session) if session.stack.cluster else None
-    if scope is None or (scope.first.other_site is None and not follows(scope)):
+    if scope is None or not (scope.first.other_site or follows(scope) or jobs.is_held(scope)):
         raise SpecError(
             f"{session.stack.name} has no second site",
             hint="`cluster.postgres.follow` gives it one; `pgstead switchover` changes the leader"

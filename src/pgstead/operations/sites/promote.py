@@ -5,15 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 
+from pgstead.agent.common.units import some
 from pgstead.agent.common.wal import format_lsn
+from pgstead.agent.health.checks import harmless
 from pgstead.agent.patroni.skipped_timelines import SKIPPED_TIMELINES
 from pgstead.clusters import promotion
 from pgstead.clusters.pooler.pause import reconnect
-from pgstead.clusters.postgres import replay
+from pgstead.clusters.postgres import jobs, replay
 from pgstead.clusters.promotion import Seen, Way
 from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps, holding
@@ -21,10 +24,11 @@ from pgstead.errors import ClientError, NotReady, Refused, SpecError
 from pgstead.operations.common.interruption import Tell, nobody
 from pgstead.operations.monitoring.alerts import note_accepted_loss
 from pgstead.operations.session import open_session
-from pgstead.operations.sites import differences, rejoin, source
+from pgstead.operations.sites import differences, discovery, rejoin, source
 from pgstead.operations.sites.differences import SiteDifference
 from pgstead.operations.sites.pair import Pair, open_pair
 from pgstead.operations.timeline.history import run_steps
+from pgstead.waiting import pause, uninterrupted
 
 COMMAND = "promote"
 
@@ -91,7 +95,8 @@ def promote(
 
     `say` gets each step's title. Raises `SpecError` without a second site, `Refused` if data would
     be lost that `wanted` does not give up, and `NotReady` if a site does not get there. On Ctrl-C,
-    `tell` is called at once and `Interrupted` raised; a second call continues.
+    `tell` is called at once, and `Interrupted` raised as soon as a site takes writes; a second call
+    continues.
     """
     with (
         open_session(file, command=COMMAND) as session,
@@ -109,7 +114,7 @@ def promote(
             pair.here.scope.address,
             work.steps(),
             say=say,
-            message="interrupted: it may be that no site takes writes",
+            message="interrupted: the promotion may be incomplete",
             hint=f"run `pgstead promote {file}` again to continue",
             tell=tell,
             summary=f"{pair.here.name} leads ({planned.way})",
@@ -132,6 +137,9 @@ class Promotion:
     _other_follows: bool = field(default=False, init=False)
     _shutdown: Shutdown | None = field(default=None, init=False)
     _differences: list[SiteDifference] = field(default_factory=list, init=False)
+    _must_finish: bool = field(default=False, init=False)
+    _jobs: list[str] = field(default_factory=list, init=False)
+    _taken_over: tuple[str, ...] = field(default=(), init=False)
 
     def plan(self) -> Promoting:
         """Look at both sites. Raises as `promote` does, and changes nothing."""
@@ -166,7 +174,8 @@ class Promotion:
             self._shutdown, told = source.plan_shutdown(self.pair.session, here)
             stops = tuple(self._shutdown.servers) if self._shutdown else ()
             return Promoting(here.name, name, way, loss, told, stops)
-        warnings = tuple(self._lost_slots())
+        self._check_passwords()
+        warnings = (*self._lost_slots(), *self._plan_jobs())
         try:
             self._differences = list(self._compare())
         except ClientError as error:
@@ -177,8 +186,14 @@ class Promotion:
         """The steps of the way that was planned."""
         self._record_content()
         with replay.unhindered(self.pair.here.scope) if self.ours.follows else nullcontext():
-            yield from self._steps()
+            for step in self._steps():
+                yield replace(step, run=partial(self._run, step))
         self._record_content()  # with what was still on its way
+
+    def _run(self, step: Step) -> None:
+        """Ctrl-C must not leave both sites closed. Each wait until then has a limit."""
+        with uninterrupted(lambda: self._must_finish):
+            step.run()
 
     def _steps(self) -> Steps:
         pair, way = self.pair, self.way
@@ -190,19 +205,49 @@ class Promotion:
             yield from self._shutdown.steps(self._writes_stop)
         elif way is Way.TAKE_OVER:
             yield from promotion.take_over(here, name, pair.source_runs, self._writes_stop)
-        elif way is Way.FORCE and pair.has_parted:
-            yield Step(f"promote {here.name}", here.lead)
+        elif pair.has_parted:
+            yield from self._alone()
         elif way is Way.FORCE:
             yield from promotion.force(here, name, pair.source_runs, skip=skip)
         if way is Way.FORCE:
             loss = f"{here.name} leads without {name}, and lacks what had not arrived from there"
             note_accepted_loss(pair.session, COMMAND, here.scope, loss)
         yield Step(f"wait until {here.name} takes writes", self._wait_writes)
+        if way is Way.FORCE and pair.is_stack:  # only now: a lost site's state may be slow to read
+            self._taken_over = discovery.take_over_passwords(pair.session)
         if way is Way.REJOIN:
             yield from holding((), rejoin.steps(pair, new_copy=self.wanted.new_copy))
             self._other_follows = True
         elif other and (way is Way.SWAP or (way is Way.NOTHING and other.look().follows)):
             yield Step(f"wait until {name} follows", self._wait_followed, holds=(), is_long=True)
+
+    def _plan_jobs(self) -> Iterator[str]:
+        if self.way is Way.FORCE and self.pair.has_parted:
+            self._jobs = jobs.enabled(self.pair.here.scope)
+        if self._jobs:
+            yield f"these will be disabled, since the source may still run them: {self._named}"
+
+    def _alone(self) -> Steps:
+        """A copy would take the rows of its source's subscriptions, and run its jobs again."""
+        here = self.pair.here
+        is_held = bool(self._jobs) or jobs.is_held(here.scope)
+        self._must_finish = True
+        if self._jobs:
+            title = "restart the leader without subscriptions and scheduled jobs"
+            yield Step(title, partial(jobs.hold, here.scope))
+        if self.way is Way.FORCE:
+            yield Step(f"promote {here.name}", here.lead)
+        if is_held:
+            yield Step("disable the subscriptions and scheduled jobs", self._disable_jobs)
+
+    def _disable_jobs(self) -> None:
+        promotion.wait_leading(self.pair.here)
+        self._jobs = jobs.enabled(self.pair.here.scope)
+        jobs.disable(self.pair.here.scope)
+
+    @property
+    def _named(self) -> str:
+        return some(map(harmless, self._jobs), 20)
 
     def result(self) -> Promoted:
         pair, lead = self.pair, self.ours.lead
@@ -216,6 +261,14 @@ class Promotion:
             warnings = (words,)
         elif not (pair.is_stack or pair.has_parted) and self.way is not Way.NOTHING:
             warnings = source.after_promotion(pair.session, self._shutdown)
+        if self._jobs:
+            warnings += (f"enable these if nothing else runs them any more: {self._named}",)
+        if self._taken_over:
+            words = (
+                f"{pair.other_name} had changed the password of {some(self._taken_over)}, and this"
+                f" site keeps that; run `pgstead up {pair.session.file}` to give it to its servers"
+            )
+            warnings += (words,)
         return Promoted(
             pair.here.name,
             pair.other_name,
@@ -312,6 +365,17 @@ class Promotion:
                 f" --discard {name}",
             )
 
+    def _check_passwords(self) -> None:
+        session, other = self.pair.session, self.pair.other_session
+        if not (self.way is Way.SWAP and other and self.theirs and self.theirs.leads):
+            return
+        if roles := discovery.stale_passwords(session, other):
+            raise Refused(
+                f"{self.pair.other_name} has another password for {some(roles)}, and"
+                f" {self.pair.here.name} would set its own again",
+                hint=f"nothing was changed; run `pgstead up {session.file}` first",
+            )
+
     def _lost_slots(self) -> Iterator[str]:
         other = self.pair.other
         if self.way is Way.SWAP and other and (names := other.logical_slots()):
@@ -321,6 +385,8 @@ class Promotion:
             )
 
     def _writes_stop(self) -> None:
+        pause(0)  # the last moment at which Ctrl-C ends the work
+        self._must_finish = True
         if self.ours.streams and (self.theirs is None or self.theirs.leads):
             self.stopped = time.monotonic()
 
@@ -332,6 +398,7 @@ class Promotion:
         if self.stopped is not None:
             self._seconds = time.monotonic() - self.stopped
         here.forget_skipped()
+        self._must_finish = False
 
     def _wait_followed(self) -> None:
         rejoin.wait_following(self.pair)

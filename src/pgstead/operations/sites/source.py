@@ -118,6 +118,7 @@ def _follower(session: Session) -> Follower:
         settings.extensions,
         _libc(session, machines[0].name),
         rewinds=len(other.hosts) > 1,
+        processor=discovery.processor(session),
     )
 
 

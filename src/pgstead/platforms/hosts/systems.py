@@ -81,6 +81,10 @@ class Systems:
                 self._architectures[host] = said.strip() or None
             return self._architectures[host]
 
+    def servers_architecture(self) -> str | None:
+        """That of the first host for PostgreSQL that says it."""
+        return next(filter(None, map(self.architecture, self._servers)), None)
+
     def of(self, host: str) -> System:
         """One host's system. Raises `PlatformError` if it cannot tell."""
         with self._asking[host]:

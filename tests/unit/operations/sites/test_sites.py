@@ -132,6 +132,23 @@ def test_changes_that_wait_at_the_other_site_are_left_to_it(east: Path, west: Pa
     assert len(known.hosts) == 3
 
 
+def test_a_promoted_site_keeps_passwords_that_it_was_not_told(
+    east: Path, west: Path, lead: Lead
+) -> None:
+    write(west, follow=FOLLOW, roles={"ada": {}}, members=3)
+    up(write(east, {"application": {"generation": 2}}, roles={"ada": {}}), ASKING)
+    lead("west")
+    with open_session(west, command="promote") as session:
+        assert discovery.take_over_passwords(session) == ("app",)
+        assert discovery.take_over_passwords(session) == ()
+    renewed = passwords(east)
+    shutil.rmtree(east.parent)
+    up(west, ASKING)
+    assert passwords(west) == renewed
+    with open_session(west) as session:
+        assert discovery.take_over_passwords(session) == ()
+
+
 def test_a_drop_warns_while_the_other_file_would_undo_it(east: Path, west: Path) -> None:
     def warnings() -> str:
         with open_session(east) as session:
