@@ -103,7 +103,14 @@ def _issue(
         .not_valid_after(now + dt.timedelta(days=1))
         .add_extension(x509.BasicConstraints(ca=name == "ca", path_length=None), critical=True)
     )
-    if name != "ca":
+    # From 3.13 on, Python needs the key identifiers and the key usage of the CA.
+    identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    signed_by = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+    builder = builder.add_extension(identifier, False).add_extension(signed_by, False)
+    if name == "ca":
+        signs_certificates = x509.KeyUsage(*[False] * 5, True, *[False] * 3)
+        builder = builder.add_extension(signs_certificates, critical=True)
+    else:
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     if addresses:
