@@ -1,1 +1,1 @@
-"""Fencing a silent leader through its standbys; docs/agent.md explains the protocol."""
+"""Fencing a silent leader through its standbys, and proving that a successor has every commit."""

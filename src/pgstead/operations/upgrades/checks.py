@@ -26,7 +26,7 @@ from pgstead.parallel import for_each
 from pgstead.waiting import waiting_for, working
 
 WRITES_STOP = 9.0
-"""Seconds that writes stop, besides those for the schema; see docs/upgrades.md."""
+"""Seconds that writes stop, besides those for the schema; see docs/benchmarks.md."""
 
 
 @dataclass(frozen=True, slots=True)
