@@ -15,6 +15,7 @@ from support.stack_edits import require
 pytestmark = [pytest.mark.real, pytest.mark.databases, pytest.mark.timeout(600)]
 
 
+@pytest.mark.exhaustive
 def test_a_former_login_and_metrics_password_work_until_the_next_up(stack: Stack) -> None:
     balancer = {"members": 1, "metrics": {}, "pooler": {"mode": "transaction"}}
     require(stack, load_balancer=balancer, postgres={"roles": {"mail": {}}})

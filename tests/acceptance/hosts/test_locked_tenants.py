@@ -8,7 +8,7 @@ import pytest
 from support.locked_tenants import locked_tenants, made_by_hand
 from support.stack import Stack
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 
 def test_locked_tenants_leave_room_and_can_cancel(stack: Stack) -> None:
