@@ -46,12 +46,22 @@ def on_new_hosts(effort: Effort) -> Iterator[Sample]:
                 passwords = {name: secrets.token_hex(16) for name in PASSWORDS}
                 file, rendered = stack_file(lab, folder, passwords), folder / "rendered"
                 pgstead("render", file, "--output", rendered, "--show-secrets")
+                remove_hooks(rendered)
                 with patch.dict(os.environ, passwords):
                     took = timed("bash", HERE / "handmade_hosts.sh", rendered, PROXY)[0]
                 yield "first-write-hosts", PEER, took
                 reinstall(lab)
                 yield "first-write-hosts", OURS, up(file)
                 reinstall(lab)
+
+
+def remove_hooks(rendered: Path) -> None:
+    """The script runs a plain Patroni, without the programs that pgstead installs beside it."""
+    for file in rendered.glob("*/etc/patroni/patroni.yml"):
+        config = yaml.safe_load(file.read_text())
+        for key in ("pre_promote", "before_stop", "create_replica_methods", "keep_wal", "bin_name"):
+            del config["postgresql"][key]
+        file.write_text(yaml.safe_dump(config))
 
 
 def up(file: Path) -> float:

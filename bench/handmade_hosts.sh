@@ -22,7 +22,8 @@ python3 -m venv /opt/patroni
 /opt/patroni/bin/pip -q install 'patroni[etcd3,psycopg3]>=4.0.4'
 SCRIPT
     for kind in etcd postgres load-balancer; do
-        tar -C "$rendered/$kind-$1" -c . | ssh "db$1" sudo tar -C / -x --no-same-owner
+        tar -C "$rendered/$kind-$1" --exclude=etc/systemd -c etc |
+            ssh "db$1" sudo tar -C / -x --no-same-owner --no-overwrite-dir
     done
     ssh "db$1" sudo sh -s <<'SCRIPT'
 set -e
@@ -74,8 +75,11 @@ SCRIPT
 start() { ssh "db$1" sudo systemctl enable -q --now patroni haproxy; }
 each start
 
+in_time() { ((SECONDS < 300)) || { echo "timed out waiting for $1" >&2 && exit 1; }; }
+
 leader=
 while [ -z "$leader" ]; do
+    in_time "a leader"
     for host in db1 db2 db3; do
         said=$(ssh "$host" sudo -u postgres psql -h /run/postgresql -Atc \
             "'select pg_is_in_recovery()'" 2>/dev/null) || continue
@@ -89,4 +93,7 @@ create database app owner app;
 SQL
 export PGPASSWORD=$APP_PASSWORD PGCONNECT_TIMEOUT=3
 until psql -q "host=10.99.0.11,10.99.0.12,10.99.0.13 port=5000 dbname=app user=app" \
-    -c 'create table written (id int)' 2>/dev/null; do sleep 0.1; done
+    -c 'create table written (id int)' 2>/dev/null; do
+    in_time "the first write"
+    sleep 0.1
+done
