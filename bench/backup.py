@@ -31,11 +31,12 @@ def measure(effort: Effort) -> Iterator[Sample]:
     with quickstart(cluster={"postgres": {"members": 1}}, backup={"verify": False}) as file:
         pgstead("up", file, "--yes")
         Server(uri := pgstead("dsn", file)).fill(effort.size(SCALE))
-        pgstead("backup", file, "--full")  # it waits for the WAL of the load
         name = yaml.safe_load(file.read_text())["name"]
         (machine,) = Path("/var/lib/pgstead").glob(f"{name}-*/machines/postgres-1")
         by_hand = PgBackRest(machine)
         for _ in range(effort.rounds):
+            # This waits for the WAL of the load, and for the backup that follows a restore.
+            pgstead("backup", file, "--full")
             yield "backup", PEER, by_hand.backup()
             yield "backup", OURS, timed(PGSTEAD, "backup", file, "--full")[0]
             xid = mistake(uri)
