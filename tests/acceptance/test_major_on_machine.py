@@ -10,11 +10,13 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import psutil
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
@@ -380,9 +382,36 @@ def whole_versions(member: Member) -> set[int]:
     return found
 
 
+def hanging_pg_upgrade_is_ended(leader: Member) -> None:
+    def frozen() -> bool:
+        if not (leader.data / "postmaster.pid").exists():
+            return False
+        found = [one for one in psutil.Process().children(recursive=True) if is_pg_upgrade(one)]
+        found[0].suspend()
+        return True
+
+    assert leader.call("prepare")["problems"] == []
+    leader.call("stop")
+    with ThreadPoolExecutor() as pool:
+        converting = pool.submit(leader.call, "convert", pack=False, patience=3)
+        wait(frozen, deadline=120, what="pg_upgrade's old server", interval=(0.01, 0.01))
+        with pytest.raises(Refused, match="pg_upgrade has made no progress for 3 s"):
+            converting.result()
+    assert not list(leader.root.glob("data*/postmaster.pid"))
+    assert leader.call("back") == {"whole": True}
+    leader.start()
+
+
+def is_pg_upgrade(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return process.name() == "pg_upgrade"
+    return False
+
+
 def test_the_old_version_comes_back_from_wherever_a_machine_was_killed(open_folder: Path) -> None:
     with lived_in_leader(open_folder, 15, 17) as leader, standby_of(leader) as standby:
         before, layouts = contents(leader.admin), [leader.layout(), standby.layout()]
+        hanging_pg_upgrade_is_ended(leader)
         assert leader.call("prepare")["problems"] == []
         convert(leader, standby)
         for verb in ("lay", "swap", "back"):

@@ -29,7 +29,14 @@ from typing import Any
 
 from pgstead.agent.common.files import read_text, sync_folder, write_durably
 from pgstead.agent.common.pgdata import is_running, parse_controldata, read_postmaster
-from pgstead.agent.common.process import Completed, become_user, run_program, start_program
+from pgstead.agent.common.process import (
+    Completed,
+    become_user,
+    end_process,
+    has_ended,
+    run_program,
+    start_program,
+)
 from pgstead.agent.common.sql import PSQL_SCRIPT, conninfo, quote_literal, quote_setting
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import wait_for_zero, wait_until
@@ -66,8 +73,11 @@ from pgstead.agent.upgrades.links import decode, encode, extent, lack, pack, unp
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
 
-START_SECONDS, LEAST_WORK = 300, 16 << 20
-"""A server that starts or stops is waited for while it moves so many bytes in so many seconds."""
+START_SECONDS, LEAST_WORK = 300, 16
+"""A server that starts or stops is waited for while it does so much `_work_in` so many seconds."""
+
+STALL_SECONDS = 600
+"""For pg_upgrade to do any work. Linking many files on a slow disk shows little."""
 
 PATIENCE = 30
 """Seconds without progress, after which a standby or the archive is no longer waited for."""
@@ -580,10 +590,7 @@ class Upgrade:
         if self._major(self.new) >= 15:  # noqa: PLR2004 - which has this option
             words.append("--no-sync")
         share_wal_disk(self.fresh, self.data)
-        done = self._started(self._pg_upgrade(*words))
-        if done.returncode != 0:
-            said = done.stdout + done.stderr
-            raise Failed(self._logged(said) or _tail_of(said))
+        self._convert_data(words)
         self._mark()  # from here on a write to old files can be seen
         self._start("--wal_level=logical")
         try:
@@ -778,6 +785,30 @@ class Upgrade:
             *("-p", PORT, "-P", PORT, "-j", str(jobs), *words),
         ]
 
+    def _convert_data(self, words: list[str]) -> None:
+        """Run pg_upgrade for as long as it gets on. If it fails, none of its servers is left."""
+        seconds, folders = self.options.get("patience", STALL_SECONDS), (self.data, self.fresh)
+        log = self.work / "pg_upgrade.out"
+        with log.open("wb") as output:
+            streams: dict[str, Any] = {"stdout": output, "stderr": output, "cwd": self.work}
+            process = start_program(self._pg_upgrade(*words), self._environment(), **streams)
+        work = _work_in(self.work, *folders)
+        while not has_ended(process, seconds):
+            before, work = work, _work_in(self.work, *folders)
+            if abs(work - before) < 1:
+                break
+        if (code := process.returncode) == 0:
+            return
+        said = log.read_bytes().decode(errors="replace")
+        end_process(process)
+        for programs, folder in zip((self.old, self.new), folders):
+            for mode in ("fast", "immediate"):  # the second also ends a process that hangs
+                if is_running(folder):
+                    self._started([programs / "pg_ctl", "-D", folder, "stop", "-t15", "-m", mode])
+        if code is None:
+            raise Failed(f"pg_upgrade has made no progress for {seconds} s:\n{_tail_of(said)}")
+        raise Failed(self._logged(said) or _tail_of(said))
+
     def _stop(self, programs: Path, folder: Path) -> None:
         if is_running(folder):
             seconds = str(START_SECONDS)
@@ -821,12 +852,15 @@ class Upgrade:
             raise Failed(f"{name}: {_tail_of(done.stderr or done.stdout)}")
         return done.stdout
 
+    def _environment(self, session: str = "") -> dict[str, str]:
+        session = session or pgoptions(self._version_at(), client_encoding=UNCONVERTED, **PLANNING)
+        return {**os.environ, "PGOPTIONS": session}
+
     def _started(self, words: list[Any], said: str = "", session: str = "") -> Completed:
         """Servers that it starts keep neither our output nor the lock open."""
-        session = session or pgoptions(self._version_at(), client_encoding=UNCONVERTED, **PLANNING)
         with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
             options: dict[str, Any] = {"stdout": output, "stderr": errors, "cwd": self.work}
-            done = run_program(words, {**os.environ, "PGOPTIONS": session}, None, said, **options)
+            done = run_program(words, self._environment(session), None, said, **options)
             output.seek(0)
             errors.seek(0)
             texts = [one.read().decode(errors="replace") for one in (output, errors)]
@@ -840,21 +874,26 @@ def _is_ready(folder: Path) -> bool:
 def _gets_there(folder: Path, is_there: Callable[[], bool]) -> bool:
     """Wait on while the server works: recovery and the last checkpoint grow with the data."""
     while is_running(folder):
-        before = _bytes_moved(folder)
+        before = _work_in(folder)
         ended = wait_until(lambda: is_there() or not is_running(folder), START_SECONDS)
-        if ended or _bytes_moved(folder) - before < LEAST_WORK:
+        if ended or _work_in(folder) - before < LEAST_WORK:
             break
     return is_there()
 
 
-def _bytes_moved(folder: Path) -> int:
-    """What the server's processes, which work in that folder, have read and written."""
-    moved = 0
+def _work_in(*folders: Path) -> float:
+    """MiB of input and output plus seconds of a processor, of the processes that run in there.
+
+    Those of a server run in its data.
+    """
+    work = 0.0
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            if folder.samefile(process / "cwd"):
-                moved += sum(map(int, (process / "io").read_text("ascii").split()[1:4:2]))
-    return moved
+            if any(folder.samefile(process / "cwd") for folder in folders):
+                ticks = (process / "stat").read_bytes().rpartition(b")")[2].split()[11:15]
+                work += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+                work += sum(map(int, (process / "io").read_bytes().split()[1:4:2])) / (1 << 20)
+    return work
 
 
 def _unread(slot: str) -> str:
