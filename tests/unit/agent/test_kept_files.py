@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from patroni.postgresql import Postgresql
+from patroni.postgresql.rewind import Rewind
 
 from pgstead.agent.backups import disks
 from pgstead.agent.patroni.kept_files import spare_kept_files
@@ -26,6 +27,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Postgresql:
     """With its WAL and a tablespace in folders of their own."""
     for method in ("remove_data_directory", "data_directory_empty"):
         monkeypatch.setattr(Postgresql, method, getattr(Postgresql, method))
+    monkeypatch.setattr(Rewind, "pg_rewind", lambda *_: files_in(tmp_path))
     spare_kept_files()
     create(tmp_path, "data/global/pg_control", "data/PG_VERSION", "wal/01", "space/PG_15_1/5")
     (tmp_path / "data/pg_tblspc").mkdir()
@@ -49,6 +51,14 @@ def test_patroni_removes_only_the_servers_files(
     server.remove_data_directory()
     assert files_in(tmp_path) == {f"{folder}/{KEPT}/old"}
     assert server.data_directory_empty()
+
+
+@pytest.mark.parametrize("folder", ["data", "wal", "space"])
+def test_what_an_earlier_release_has_kept_is_renamed_before_a_rewind(
+    server: Postgresql, tmp_path: Path, folder: str
+) -> None:
+    create(tmp_path, f"{folder}/pgsql_tmp.kept-20270101T000000/old")
+    assert f"{folder}/{KEPT}/old" in Rewind(server).pg_rewind({})
 
 
 def test_without_kept_data_patroni_removes_the_folders(server: Postgresql, tmp_path: Path) -> None:

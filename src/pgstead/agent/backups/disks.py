@@ -102,6 +102,13 @@ def kept_inside(folder: str) -> list[str]:
     return [name for name in names_in(folder) if name.startswith(_INSIDE) and ".kept-" in name]
 
 
+def hide_kept(folder: str) -> None:
+    """Give what pgstead 0.4.0 has kept in a folder a name that pg_rewind passes over."""
+    for name in kept_inside(folder):
+        if _UNSEEN not in name:
+            os.rename(f"{folder}/{name}", f"{folder}/{_INSIDE}{_UNSEEN}{name[len(_INSIDE) :]}")
+
+
 def names_in(folder: str) -> list[str]:
     """The names in a folder; none if it is missing or cannot be read."""
     with suppress(OSError):

@@ -9,8 +9,12 @@ import logging
 import os
 from typing import Any
 
-from pgstead.agent.backups.disks import kept_inside, links_of, remove_path, server_files
+from pgstead.agent.backups.disks import hide_kept, kept_inside, links_of, remove_path, server_files
 from pgstead.agent.patroni.wrapping import patroni_module, wrapping
+
+
+def _folders(server: Any) -> list[str]:
+    return [os.path.realpath(server.data_dir), *links_of(server.data_dir).values()]
 
 
 def spare_kept_files() -> None:
@@ -18,7 +22,7 @@ def spare_kept_files() -> None:
 
     @wrapping(postgresql.Postgresql)
     def remove_data_directory(remove: Any, server: Any) -> None:
-        folders = [os.path.realpath(server.data_dir), *links_of(server.data_dir).values()]
+        folders = _folders(server)
         if not any(map(kept_inside, folders)):
             remove(server)
             return
@@ -33,3 +37,9 @@ def spare_kept_files() -> None:
     def data_directory_empty(is_empty: Any, server: Any) -> bool:
         data = server.data_dir
         return bool(is_empty(server) or (not server_files(data) and kept_inside(data)))
+
+    @wrapping(patroni_module("postgresql.rewind").Rewind)
+    def pg_rewind(usual: Any, rewind: Any, source: Any) -> Any:
+        for folder in _folders(rewind._postgresql):  # noqa: SLF001
+            hide_kept(folder)
+        return usual(rewind, source)
