@@ -7,13 +7,17 @@ from contextlib import ExitStack, suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from urllib.parse import quote
 
 import psycopg
 import pytest
 
+from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.groups import patch_config
+from pgstead.clusters.patroni import sites
 from pgstead.clusters.promotion import wait_leading
+from pgstead.errors import Refused
 from pgstead.operations.sites.pair import open_pair
 from pgstead.operations.sites.promote import Promotion, Wanted
 from support import lived_in
@@ -88,6 +92,21 @@ def is_an_ordinary_stack(shop: Stack) -> None:
     shop.run("backup", str(shop.file), "--verify")
 
 
+def another_processor_is_refused(shop: Stack) -> None:
+    """As `up` finds after the copy, where the members are new virtual machines."""
+
+    def processor_of(server: PostgresClient) -> str:
+        return "x86_64" if server.last_value("SELECT pg_is_in_recovery()") else "aarch64"
+
+    with (
+        session_of(shop) as session,
+        open_pair(session, "promote") as pair,
+        patch.object(sites, "processor_of", processor_of),
+        pytest.raises(Refused, match="runs on aarch64, and the members would run on x86_64"),
+    ):
+        sites.check_processor(pair.here.scope)
+
+
 def test_a_lived_in_server_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with (
         debian_style(max_connections=230, timezone="Europe/Berlin") as source,
@@ -112,6 +131,7 @@ def test_a_lived_in_server_moves_in(own_folder: Path, monkeypatch: pytest.Monkey
 
         shop.run("up", "saved.plan", "--yes")
         assert not shop.plan()
+        another_processor_is_refused(shop)
         servers = members(shop)
         assert all(servers.setting(name, "work_mem") != "33MB" for name in servers.postgres)
         lived_in.after_backup(source.url)

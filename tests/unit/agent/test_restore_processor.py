@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from pgstead.agent.backups.copies import parse_manifest
-from pgstead.agent.backups.processor import rebuild_for_processor
+from pgstead.agent.backups.processor import processor_warnings, rebuild_for_processor
 from pgstead.agent.backups.server import Failure
 
 FILES = '[target:file]\npg_data/PG_VERSION={"size":3}\n\n[backrest]\nbackrest-checksum="0"\n'
@@ -21,7 +21,7 @@ def test_a_manifest_names_the_processor() -> None:
 
 @pytest.mark.parametrize(
     ("written_on", "major", "rebuilt"),
-    [("other", 17, 2), ("other", 18, 0), ("", 17, 0), (os.uname().machine, 17, 0)],
+    [("other", 17, 2), ("other", 18, 0), ("", 17, 2), (os.uname().machine, 17, 0)],
     ids=["other", "portable", "unknown", "same"],
 )
 def test_trigram_indexes_are_rebuilt(
@@ -32,4 +32,5 @@ def test_trigram_indexes_are_rebuilt(
     postgres.sql.side_effect = [Failure("no such function"), ""]
     said = "\n".join(rebuild_for_processor(postgres, written_on))
     assert postgres.sql.call_count == rebuilt
-    assert ("a in shop misses rows" in said) == bool(rebuilt)
+    assert ("a in shop may miss rows" in said) == bool(rebuilt)
+    assert bool(list(processor_warnings(postgres, written_on))) == bool(rebuilt)

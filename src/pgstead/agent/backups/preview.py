@@ -6,8 +6,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from pgstead.agent.backups.copies import alone, running_max_wal_size, throwaway_copy, with_source
+from pgstead.agent.backups.copies import (
+    alone,
+    read_manifest,
+    running_max_wal_size,
+    throwaway_copy,
+    with_source,
+)
 from pgstead.agent.backups.held_commit import hold_commit
+from pgstead.agent.backups.processor import processor_warnings
 from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
 from pgstead.agent.backups.replacement import RestoreRequest
 from pgstead.agent.backups.server import Server
@@ -57,6 +64,9 @@ def open_preview(
 
             Replay(postgres, request.wal).run(request.timeline, request.target, before_queries=hold)
             postgres.set_passwords()
+            if not only:  # otherwise only pgstead reads it, by whole tables or by keys
+                written_on = read_manifest(server, copy.label).processor
+                skipped.extend(processor_warnings(postgres, written_on))
             here = {
                 "programs": server.programs,
                 "folder": copy.root,

@@ -22,14 +22,38 @@ WHERE relkind = 'i' AND relpersistence <> 't' AND indisvalid AND EXISTS (
   WHERE o.oid = ANY (indclass) AND opcname IN ('gin_trgm_ops', 'gist_trgm_ops'))"""
 
 
+def _doubtful_indexes(postgres: HandStarted, written_on: str) -> list[tuple[str, str]]:
+    """Each with its database. Backups of pgstead 0.4.0 and older name no processor."""
+    if written_on == os.uname().machine or data_version(postgres.data) >= _FIRST_PORTABLE:
+        return []
+    return [
+        (index, database)
+        for database in postgres.databases()
+        for index in postgres.column(_TRIGRAM_INDEXES, database)
+    ]
+
+
+def _origin(written_on: str) -> str:
+    if written_on:
+        return f"the backup is from another processor, {written_on}"
+    return "the backup does not say which processor has written it"
+
+
 def rebuild_for_processor(postgres: HandStarted, written_on: str) -> Iterator[str]:
-    """Rebuild those indexes, if that is another processor. Gives sentences for the user."""
-    if written_on in ("", os.uname().machine) or data_version(postgres.data) >= _FIRST_PORTABLE:
-        return
-    yield f"the backup is from another processor, {written_on}, so indexes of pg_trgm are rebuilt"
-    for database in postgres.databases():
-        for index in postgres.column(_TRIGRAM_INDEXES, database):
-            try:  # it runs the index's expressions as the table's owner
-                postgres.sql(f'SET search_path = "$user", public; REINDEX INDEX {index}', database)
-            except Failure as error:
-                yield f"{index} in {database} misses rows until you rebuild it: {error.message}"
+    """Rebuild those indexes, unless that is this processor. Gives sentences for the user."""
+    if indexes := _doubtful_indexes(postgres, written_on):
+        yield f"{_origin(written_on)}, so indexes of pg_trgm are rebuilt"
+    for index, database in indexes:
+        try:  # it runs the index's expressions as the table's owner
+            postgres.sql(f'SET search_path = "$user", public; REINDEX INDEX {index}', database)
+        except Failure as error:
+            yield f"{index} in {database} may miss rows until you rebuild it: {error.message}"
+
+
+def processor_warnings(postgres: HandStarted, written_on: str) -> Iterator[str]:
+    """For a preview, which cannot rebuild them."""
+    if _doubtful_indexes(postgres, written_on):
+        yield (
+            f"{_origin(written_on)}, so indexes of pg_trgm may miss rows; before a text search,"
+            " SET enable_bitmapscan = off and enable_indexscan = off"
+        )

@@ -147,6 +147,7 @@ class PatroniProvider(ClusterProvider):
             yield from sites.correct(scope)
             copy = partial(sites.wait_copied, self.platform, scope)
             yield Step(f"copy the data of {other.name}", copy, is_long=True)
+            yield Step("compare the processors", partial(sites.check_processor, scope))
         yield Step(
             f"wait until Patroni cluster {scope.name} is complete",
             partial(self._wait_ready, scope),

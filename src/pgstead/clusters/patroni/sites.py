@@ -6,24 +6,37 @@ Whether it follows is a fact of its dynamic configuration. Nothing here adds or 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from pgstead.agent.health.sites import replaced_on
+from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
+from pgstead.clusters.logins import other_site_logins, superuser_login
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, LOOKS
 from pgstead.clusters.postgres import server_log
+from pgstead.clusters.source.checks import other_processor
+from pgstead.clusters.source.server import processor_of
 from pgstead.engine.resource import Attribute, Step, Steps
-from pgstead.errors import NotReady
+from pgstead.errors import ClientError, NotReady, Refused
 from pgstead.machine import OnChange
 from pgstead.membership import STANDBY_CLUSTER, is_following
-from pgstead.parallel import together
+from pgstead.parallel import first_answer, together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
 
-__all__ = ["attributes", "correct", "follows", "is_following", "values", "wait_copied"]
+__all__ = [
+    "attributes",
+    "check_processor",
+    "correct",
+    "follows",
+    "is_following",
+    "values",
+    "wait_copied",
+]
 
 SOURCE = "other_site"
 _FAILED = "pg_basebackup: error"
@@ -107,3 +120,18 @@ def wait_copied(platform: Platform, scope: PatroniScope) -> None:
         progress=work.of_scope(scope),
         hint=hint,
     )
+
+
+def check_processor(scope: PatroniScope) -> None:
+    """Raise `Refused` for a copy on another architecture: a new VM could not be asked before."""
+
+    def ask(login: Login) -> str | None:
+        with suppress(ClientError), connect(login) as server:
+            return processor_of(server)
+        return None
+
+    theirs = first_answer(ask, other_site_logins(scope.first))
+    ours = first_answer(ask, {name: superuser_login(one) for name, one in scope.members.items()})
+    if (other := scope.first.other_site) and (words := other_processor(theirs, ours)):
+        hint = "`pgstead destroy --delete-data` removes this copy"
+        raise Refused(f"{other.name} {words}", hint=hint)
