@@ -12,7 +12,7 @@ import pytest
 from pgstead.clusters.undo import reversal
 from pgstead.clusters.undo.repair import RowChange
 from pgstead.clusters.undo.reversal import Inexact
-from pgstead.errors import Refused
+from pgstead.errors import Refused, SpecError
 from pgstead.waiting import wait
 from support import lived_in
 from support.backup_server import BackupServer
@@ -82,6 +82,30 @@ def test_a_lived_in_database_is_as_before(server: BackupServer) -> None:
     assert repairs["public.items"].inserted == 50  # by the cascade
     assert repairs["traps.guarded"].triggers == ("triggered",)
     assert unread_changes(server) == unread + published + orders.written
+
+
+def test_a_column_that_every_write_changes_can_be_kept(server: BackupServer) -> None:
+    run(
+        server,
+        'CREATE TABLE bills (id int PRIMARY KEY, total int, paid bool, "Version" int)',
+        "INSERT INTO bills SELECT n, n, false, 1 FROM generate_series(1, 4) n",
+    )
+    write = 'UPDATE bills SET "Version" = "Version" + 1, {}'.format
+    mistake = run(server, write("total = 0"))
+    run(server, write("paid = true WHERE id = 2"), write("total = 30 WHERE id = 3"))
+    assert undo(server, mistake)[0]["public.bills"].conflicts == {"changed again since": 2}
+    run(server, write("total = 0 WHERE id = 4"))  # on purpose, and after the undo
+
+    with reversal_of(server, mistake) as found:
+        with pytest.raises(SpecError, match="column version to keep; did you mean Version"):
+            found.keep_columns(["version"])
+        with pytest.raises(SpecError, match="column id to keep"):
+            found.keep_columns(["id"])
+        found.keep_columns(["Version"])
+        found.apply(overwrite=False)
+
+    kept = [(1, 1, False, 1), (2, 2, True, 3), (3, 30, False, 3), (4, 0, False, 2)]
+    assert rows(server, "bills") == kept
 
 
 def test_later_changes_stay_and_are_told(server: BackupServer) -> None:

@@ -654,6 +654,7 @@ class Stack:
         save_conflicts: str | Path | None = None,
         dry_run: bool = False,
         server: str | None = None,
+        keep_columns: Sequence[str] = (),
     ) -> Undone:
         """Take back one transaction, and keep all other writes."""
         return undo_transaction(
@@ -664,6 +665,7 @@ class Stack:
             server=server,
             overwrite=overwrite,
             conflicts=_path(save_conflicts),
+            keep_columns=keep_columns,
         )
 
     @public

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict
@@ -61,6 +62,14 @@ def undo(
         bool,
         typer.Option("--overwrite", help="Also set back the rows that were changed again since."),
     ] = False,
+    keep_columns: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--keep-column",
+            metavar="NAME",
+            help="Neither compare nor set back this column, such as updated_at; can be repeated.",
+        ),
+    ] = None,
     conflicts: Annotated[
         Path | None,
         typer.Option(
@@ -85,6 +94,7 @@ def undo(
     listing = {"--since": since, "--until": until, "--table": table, "--database": database}
     listing["--limit"] = None if limit is None else str(limit)
     undoing = {"--overwrite": overwrite, "--save-conflicts": conflicts, "--dry-run": dry_run}
+    undoing["--keep-column"] = bool(keep_columns)
     if transaction is None:
         _refuse_options(undoing, "needs a transaction", "`pgstead undo` lists them")
         with telling():
@@ -116,6 +126,7 @@ def undo(
             server=server,
             overwrite=overwrite,
             conflicts=conflicts,
+            keep_columns=keep_columns or (),
         )
     show_undone(done, form, conflicts)
 
@@ -206,6 +217,9 @@ def _plan_lines(plan: Undone) -> Iterator[str]:
     for repair in plan.rows:
         yield f"{repair.table}: {_outcome(repair, applied=False)}"
         yield from (f"  {_sample(sample)}" for sample in repair.samples)
+        if names := _changed_again(repair):
+            flags = " ".join(f"--keep-column {shlex.quote(name)}" for name in names)
+            yield f"  where only {some(names)} changed again, {flags} sets the rest back"
         if repair.triggers and repair.written:
             yield f"  its triggers do not fire: {some(repair.triggers)}"
     if any(repair.triggers for repair in plan.rows):
@@ -213,6 +227,17 @@ def _plan_lines(plan: Undone) -> Iterator[str]:
     if sum(repair.written for repair in plan.rows) >= _MANY_ROWS:
         yield "Writers of these rows wait while they are set back, as for one large UPDATE."
     yield from (f"Note: {note}" for note in plan.notes)
+
+
+def _changed_again(repair: TableRepair) -> list[str]:
+    """The fewest columns that keep a sample's other columns from being set back."""
+    found = []
+    for row in repair.samples:
+        if row.conflict and row.before and row.after and (now := row.now):
+            changed = [name for name in now if row.before[name] != row.after[name]]
+            again = [one for one in changed if now[one] not in (row.before[one], row.after[one])]
+            found += [again] if 0 < len(again) < len(changed) else []
+    return min(found, key=len, default=[])
 
 
 def _outcome(repair: TableRepair, *, applied: bool) -> str:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pgstead.clusters.imports import owners, reactions, rows
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.clusters.undo import switches
-from pgstead.clusters.undo.shapes import run_on
+from pgstead.clusters.undo.shapes import run_on, unquoted
 from pgstead.clusters.undo.steps import DONE, DUE, Steps
 
 type Row = Mapping[str, str | None]
@@ -134,7 +134,7 @@ def _texts(live: Database, steps: Steps, condition: str) -> str:
 
 def _rows(live: Database, tables: Sequence[Steps], texts: str) -> Generator[RowChange]:
     shapes = {steps.shape.oid: steps.shape for steps in tables}
-    names = {oid: [_unquoted(name) for name in shape.names] for oid, shape in shapes.items()}
+    names = {oid: [unquoted(name) for name in shape.names] for oid, shape in shapes.items()}
     with (
         live.errors(),
         live.connection.cursor() as cursor,
@@ -144,10 +144,6 @@ def _rows(live: Database, tables: Sequence[Steps], texts: str) -> Generator[RowC
         for oid, state, *lines in out.rows():
             before, after, now = (line and _values(names[oid], line) for line in lines)
             yield RowChange(shapes[oid].root, before, after, now, state)
-
-
-def _unquoted(name: str) -> str:
-    return name[1:-1].replace('""', '"') if name.startswith('"') else name
 
 
 def _values(names: Sequence[str], line: bytes) -> Row:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from pgstead.agent.common.units import some
 from pgstead.agent.postgres.lock_table import LOCK_ROOM, lock_shortage
@@ -18,11 +18,12 @@ from pgstead.clusters.undo.disks import check_room, folder_of
 from pgstead.clusters.undo.locks import BeforeRows, giving_way
 from pgstead.clusters.undo.old_copy import OldCopy
 from pgstead.clusters.undo.repair import RowChange, TableRepair
-from pgstead.clusters.undo.shapes import Shape, shape_of
+from pgstead.clusters.undo.shapes import Shape, shape_of, unquoted
 from pgstead.clusters.undo.steps import Rules, Steps, find_steps, leave_due_steps, lock_steps
 from pgstead.clusters.undo.tables import TablesPlan
-from pgstead.errors import PgsteadError, Refused
+from pgstead.errors import PgsteadError, Refused, SpecError
 from pgstead.reach.work import LONGEST, PATIENCE
+from pgstead.spec.nearest import suggestion
 from pgstead.waiting import counting, waiting_for
 
 type Keep = Callable[[Iterator[RowChange]], None]
@@ -91,6 +92,25 @@ class Reversal:
     sequences: dict[str, int] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+
+    def keep_columns(self, names: Sequence[str]) -> None:
+        """Leave these columns as they are in updated rows. Raises `SpecError` for a wrong name."""
+
+        def keepable(steps: Steps) -> dict[str, str]:
+            usable = steps.written if steps.key else ()
+            return {unquoted(name): name for name in usable if name not in steps.identifying}
+
+        known = {name for steps in self.steps for name in keepable(steps)}
+        for name in names:
+            if name not in known:
+                raise SpecError(
+                    f"no changed table has a column {name} to keep{suggestion(name, known)}",
+                    hint="its table needs a key, and the column must be in no unique constraint",
+                )
+        self.steps = [
+            replace(steps, kept=tuple(filter(None, map(keepable(steps).get, names))))
+            for steps in self.steps
+        ]
 
     def plan(self, *, overwrite: bool, keep: Keep | None = None) -> tuple[TableRepair, ...]:
         """What would happen to the rows now. Nothing is changed or locked."""

@@ -69,6 +69,10 @@ SELECT c.oid::regclass::text, coalesce(pg_partition_root(c.oid), c.oid)::regclas
 FROM pg_class c WHERE c.oid = {{table}} AND relkind = 'r'"""
 
 
+def unquoted(name: str) -> str:
+    return name[1:-1].replace('""', '"') if name.startswith('"') else name
+
+
 class Column(NamedTuple):
     """Its `name` is quoted. No UPDATE may set one that is `fixed`, an identity."""
 

@@ -105,10 +105,14 @@ class Rules:
 
 @dataclass(frozen=True, slots=True)
 class Steps:
-    """The steps of one live table, whose rows are found by its `key` if it has one."""
+    """The steps of one live table, whose rows are found by its `key` if it has one.
+
+    An update's change of the `kept` columns is neither compared nor taken back.
+    """
 
     shape: Shape
     key: Unique | None
+    kept: tuple[str, ...] = ()
 
     @property
     def changes(self) -> str:
@@ -219,6 +223,7 @@ def _finding(steps: Steps, rules: Rules, parsed: str, *, lock: str) -> str:
     differing = (
         f"CASE WHEN NOT {_same('old', 'new', [column.name])} THEN {column.number} END"
         for column in shape.columns
+        if column.name not in steps.kept
     )
     merged = (
         f"CASE WHEN {number} = ANY (changed) THEN (old).{name} ELSE (present).{name} END"
@@ -235,9 +240,14 @@ def _finding(steps: Steps, rules: Rules, parsed: str, *, lock: str) -> str:
 
 
 def leave_due_steps(live: Database, steps: Steps, earlier: int) -> None:
-    """What is due after an earlier undo has been changed since, or was a conflict then."""
+    """What is due after an earlier undo has been changed since, or was a conflict then.
+
+    Kept columns end such a conflict, in a row that nobody has written since.
+    """
     reason = f"undone before by transaction {earlier}; only --overwrite repeats that"
-    live.rows(f"UPDATE {steps.table} SET state = '{reason}' WHERE state = '{DUE}'")
+    is_freed = f"verb = 'update' AND age(version) > age('{earlier}'::xid)"
+    left = f"state = '{DUE}' AND NOT ({is_freed if steps.kept else 'false'})"
+    live.rows(f"UPDATE {steps.table} SET state = '{reason}' WHERE {left}")
 
 
 def _same(row: str, other: str, columns: Iterable[str]) -> str:

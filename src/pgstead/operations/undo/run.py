@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -97,11 +97,12 @@ def undo(
     server: str | None = None,
     overwrite: bool = False,
     conflicts: Path | None = None,
+    keep_columns: Sequence[str] = (),
 ) -> Undone:
     """Reverse a transaction. Raises `Refused`, before any change, if that cannot be done exactly.
 
     With `overwrite`, rows that were changed again get their former values too. `conflicts` is a new
-    file for the rows that stay as they are.
+    file for the rows that stay as they are. `keep_columns` are neither compared nor set back.
     """
     with conflicts_file(conflicts) as keep, _running(file, server, "undo", accept) as run:
         session, target = run.session, run.target
@@ -130,6 +131,7 @@ def undo(
                 _offering(run, xid, database_name(copy, commit.database), table="TABLE"),
                 reversal(copy, commit.database, commit.xid, commit.files, commit.removed) as found,
             ):
+                found.keep_columns(keep_columns)
                 dropped = found.dropped or tables.TablesPlan({}, (), ())
                 plan = Undone(
                     target.name,
