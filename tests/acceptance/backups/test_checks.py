@@ -91,6 +91,16 @@ def test_the_drill_restores_a_backup_while_clients_write(stack: Stack) -> None:
     assert re.search(r"lacks (no|[\d,]+) commit", check["said"])
 
 
+def test_an_archive_that_was_switched_off_by_hand_is_told(stack: Stack) -> None:
+    admin = stack.dsn("--admin")
+    execute(admin, "ALTER SYSTEM SET archive_command = '/bin/true'")
+    try:
+        said = stack.run("status", str(stack.file), code=1).stdout
+        assert "archive_command was changed by hand" in " ".join(said.split())
+    finally:
+        execute(admin, "ALTER SYSTEM RESET archive_command")
+
+
 def test_a_wrong_key_is_told(stack: Stack) -> None:
     leave_no_backup_due(stack)
     with edited(configuration(stack), lambda text: text.replace("-pass=", "-pass=wrong")):

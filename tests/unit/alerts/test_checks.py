@@ -98,6 +98,7 @@ LAGGING = {"standby": True, "replay": {"behind": GB, "seconds": 600}}
         ({"users": users(8), "logins": 80}, "problem db: 80 of 97 connections are held by"),
         ({"anyone_acknowledges": True}, "problem db: any receiver of WAL may acknowledge"),
         ({"namesakes": ["db2"]}, "problem db: another receiver of WAL has the name of the member"),
+        ({"archive_overrides": ["archive_mode"]}, "problem db: archive_mode was changed by hand"),
         ({"unsafe_overrides": ["fsync = off"]}, "problem db: ALTER SYSTEM has set fsync = off"),
         ({"users": users(88)}, "problem db: 88 of 97 connections are in use"),
         (

@@ -243,6 +243,14 @@ def _check_commits(server: CheckedServer) -> Iterator[Finding]:
             f"`pgstead up {server.file}` undoes that",
             key="overrides",
         )
+    if overrides := server.facts.get("archive_overrides"):
+        yield Finding(
+            f"{' and '.join(overrides)} was changed by hand, so WAL from this server does not reach"
+            " the backups, and its commits cannot be restored",
+            "commits",
+            f"`pgstead up {server.file}` undoes that; then run `pgstead backup {server.file}`",
+            key="archive overrides",
+        )
     for name in server.facts.get("namesakes", ()):
         yield Finding(
             f"another receiver of WAL has the name of the member {name}, which therefore has the"

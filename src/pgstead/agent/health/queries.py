@@ -48,6 +48,9 @@ SELECT encode(textsend(to_json(answer)::text), 'hex') FROM ({}) answer"""
 
 _IS_MEMBER = "(pg_stat_file('patroni.dynamic.json', true)).size > 0"
 
+_ARCHIVES = "^/bin/sh .*/pgbackrest.? push %p$"
+"""Matches pgstead's own `archive_command`."""
+
 # A login that waits for a password or for a lock on a catalog is in pg_locks. It is not yet in
 # pg_stat_activity, or since PostgreSQL 18 without a database.
 _SERVER_QUERY = f"""
@@ -120,6 +123,13 @@ SELECT pg_is_in_recovery() AS standby,
     WHERE current_setting('synchronous_standby_names') <> '' AND sourcefile LIKE '%.auto.conf'
       AND name IN ('synchronous_commit', 'fsync', 'full_page_writes')
       AND setting !~* '^(on|t|y|1|remote_apply)') AS unsafe_overrides,
+  ARRAY(SELECT name FROM (
+      SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings
+      ORDER BY 1, seqno DESC) AS last
+    WHERE CASE name WHEN 'archive_command' THEN setting !~ '{_ARCHIVES}'
+        WHEN 'archive_library' THEN setting <> '' WHEN 'archive_mode' THEN setting ~* '^(of|f|n|0)'
+      END AND EXISTS (SELECT FROM pg_file_settings
+        WHERE name = 'archive_command' AND setting ~ '{_ARCHIVES}')) AS archive_overrides,
   EXISTS (SELECT FROM pg_subscription) AS subscribes, ({LOCK_ROOM}) AS lock_room,
   (SELECT extract(epoch FROM now()) - min(substring(roname FROM '^{OUTAGE_MARK}([0-9]+)$')::int8)
     FROM pg_replication_origin) AS import_outage,
