@@ -66,9 +66,17 @@ def problems(
     found = [
         problem
         for one in error.errors(include_url=False, include_context=True)
+        if not _follows_from_items(one)
         for problem in _translated(one, model, tree)
     ]
     return list(_merged(found))
+
+
+def _follows_from_items(one: Any) -> bool:
+    """Pydantic counts only the valid items of a list, and calls it too short without the others."""
+    given = one["input"]
+    is_short = one["type"] == "too_short" and isinstance(given, list | tuple)
+    return is_short and len(given) >= one["ctx"]["min_length"]
 
 
 def _translated(one: Any, model: type[BaseModel], tree: Tree) -> Iterator[_Problem]:

@@ -166,6 +166,7 @@ def test_what_is_wrong_in_several_places_is_told_at_once() -> None:
         ("naem: x\ncluster:\n", "naem: unknown key; did you mean name?"),
         ("name: x\nclutser:\n", "clutser: unknown key; did you mean cluster?"),
         ("name: ${env:N}\ncluster:\n", "name: the environment variable N is not set"),
+        ("name: x\ncluster: {postgres: {pg_hba: [[]]}}\n", "given a list"),
         (
             "name: x\ncluster: {postgres: {members: one, synchronous: {node_count: 3}}}\n",
             'cluster.postgres.members: expected a whole number, given "one"',

@@ -683,7 +683,7 @@ def cautions(variables: PatroniServer, context: Context) -> tuple[str, ...]:
     return (
         *lifetime_cautions(variables),
         *(found.warning for found in findings(timings)),
-        *_replication(variables.patroni),
+        *(() if context.is_staging else _replication(variables.patroni)),
         *durability_warnings(
             variables.postgres.given_parameters, synchronous=variables.patroni.is_synchronous
         ),
