@@ -12,7 +12,10 @@ from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
-GUARDS_SESSION = "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgstead-agent'"
+GUARDS_SESSION = """
+SELECT pid FROM pg_stat_activity WHERE application_name = 'pgstead-agent'
+  AND backend_type = 'walsender'"""
+"""The agent's own sessions have that name too."""
 
 
 def test_it_starts_over_with_new_settings_and_leaves_a_server_that_hangs(stack: Stack) -> None:
