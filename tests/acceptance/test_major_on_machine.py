@@ -393,9 +393,9 @@ def hanging_pg_upgrade_is_ended(leader: Member) -> None:
     assert leader.call("prepare")["problems"] == []
     leader.call("stop")
     with ThreadPoolExecutor() as pool:
-        converting = pool.submit(leader.call, "convert", pack=False, patience=3)
+        converting = pool.submit(leader.call, "convert", pack=False, patience=10)
         wait(frozen, deadline=120, what="pg_upgrade's old server", interval=(0.01, 0.01))
-        with pytest.raises(Refused, match="pg_upgrade has made no progress for 3 s"):
+        with pytest.raises(Refused, match="pg_upgrade has made no progress for 10 s"):
             converting.result()
     assert not list(leader.root.glob("data*/postmaster.pid"))
     assert leader.call("back") == {"whole": True}
