@@ -10,6 +10,8 @@ from unittest.mock import patch
 
 import pytest
 
+from pgstead.agent.daemon.keys import FAILOVER_KEYS
+from pgstead.clusters.agents import etcd_of
 from pgstead.engine.state.command_lock import ENTRY
 from pgstead.engine.state.lock import lock
 from pgstead.membership import AGENT
@@ -140,8 +142,11 @@ def test_a_lock_hides_no_stopped_agent_and_a_hold_only_its_own(lab: Lab, stack: 
     standby, other = (name for name, role in stack.roles().items() if role != "leader")
     host, unit = host_of(lab, stack, standby), f"pgstead_{stack.name}_{standby}_{AGENT}"
     with seen_by(stack) as session, lock(session.state, "up"):
+        (scope,) = session.groups.patroni.values()
+        # After three failovers of earlier tests, the agents would rest for 10 minutes.
+        etcd_of(session.groups, scope).delete_prefix(scope.prefix + FAILOVER_KEYS)
         with session.holds.during("up", (other,)):
-            eventually(lambda: stack.status()["fast_failover"] == [READY], 120)
+            eventually(lambda: stack.status()["fast_failover"] == [READY], 120, seen=stack.status)
             host.run("systemctl", "stop", unit)
             eventually(lambda: "its agent does not run" in str(stack.status()["problems"]), 120)
         with session.holds.during("up", (standby,)):
