@@ -219,7 +219,10 @@ def _plan_lines(plan: Undone) -> Iterator[str]:
         yield from (f"  {_sample(sample)}" for sample in repair.samples)
         if names := _changed_again(repair):
             flags = " ".join(f"--keep-column {shlex.quote(name)}" for name in names)
-            yield f"  where only {some(names)} changed again, {flags} sets the rest back"
+            yield (
+                f"  if every write changes {some(names)}, add {flags}: that is then"
+                " set back in no row, and causes no conflict"
+            )
         if repair.triggers and repair.written:
             yield f"  its triggers do not fire: {some(repair.triggers)}"
     if any(repair.triggers for repair in plan.rows):
