@@ -98,10 +98,9 @@ def test_changes_and_destroy_with_data(own_folder: Path) -> None:
         with writing(stack.dsn()):
             stack.write(GROWN if grows else {**GROWN, "etcd": UNTUNED["etcd"]}, sentinel=NONE)
             killed = killed_at_every_step(stack, "up")
-        # A run may die in another step while this one has set it already, and is never repeated.
-        assert f"before patroni.{stack.name}: set postgresql.parameters.max_connections" in killed
         assert killed >= both(
             {
+                f"patroni.{stack.name}: set postgresql.parameters.max_connections",
                 *of_etcd(
                     f"machine.etcd-2: announce etcd-2 to etcd cluster {stack.name} as a learner",
                     "machine.etcd-2: promote etcd-2 to a voting member",
