@@ -8,15 +8,14 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.disks import PG_WAL, bytes_in, disk_bytes, disk_of, free_bytes, names_in
 from pgstead.agent.backups.server import Failure, Server
-from pgstead.agent.common.files import read_text
 from pgstead.agent.common.process import Completed, end_process, start_program
 from pgstead.agent.common.progress import progress_text
+from pgstead.agent.common.work import stat_of, work_of
 
 RESERVE = 64 << 20
 """Bytes that a copy leaves free on each disk: the running server needs them for its WAL."""
@@ -63,7 +62,7 @@ class Watch:
         now = time.monotonic()
         if now - self.looked < 1:
             return
-        work, read, written = _work_of_children()
+        work, read, written = work_of(_descendants())
         self.looked, self.read, self.written = now, max(self.read, read), max(self.written, written)
         self.server.touch("watched")
         if abs(work - self.work) >= 1:
@@ -116,19 +115,12 @@ def _last_line(output: bytes | None) -> str:
     return os.fsdecode(output or b"").strip().rpartition("\n")[2]
 
 
-def _work_of_children() -> tuple[float, int, int]:
-    """MiB of input and output plus seconds of a processor, and the bytes read and written."""
-    children: dict[str, list[tuple[str, int]]] = {}
+def _descendants() -> list[str]:
+    children: dict[str, list[str]] = {}
     for pid in filter(str.isdigit, names_in("/proc")):
-        # See proc(5): the parent, and four kinds of processor time.
-        if stat := (read_text(f"/proc/{pid}/stat") or "").rpartition(")")[2].split():
-            children.setdefault(stat[1], []).append((pid, sum(map(int, stat[11:15]))))
-    seconds, read, written = 0.0, 0, 0
+        if stat := stat_of(pid):
+            children.setdefault(stat[1], []).append(pid)
     family = list(children.get(str(os.getpid()), ()))
-    for pid, ticks in family:
+    for pid in family:
         family.extend(children.get(pid, ()))
-        seconds += ticks / os.sysconf("SC_CLK_TCK")
-        with suppress(ValueError):
-            got, wrote = map(int, (read_text(f"/proc/{pid}/io") or "").split()[1:4:2])
-            read, written = read + got, written + wrote
-    return seconds + (read + written) / (1 << 20), read, written
+    return family

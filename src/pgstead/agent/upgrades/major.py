@@ -40,6 +40,7 @@ from pgstead.agent.common.process import (
 from pgstead.agent.common.sql import PSQL_SCRIPT, conninfo, quote_literal, quote_setting
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import wait_for_zero, wait_until
+from pgstead.agent.common.work import work_of
 from pgstead.agent.postgres.collations import (
     carry_statement,
     differences_query,
@@ -882,18 +883,13 @@ def _gets_there(folder: Path, is_there: Callable[[], bool]) -> bool:
 
 
 def _work_in(*folders: Path) -> float:
-    """MiB of input and output plus seconds of a processor, of the processes that run in there.
-
-    Those of a server run in its data.
-    """
-    work = 0.0
+    """The work of the processes that run in there. Those of a server run in its data."""
+    pids = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             if any(folder.samefile(process / "cwd") for folder in folders):
-                ticks = (process / "stat").read_bytes().rpartition(b")")[2].split()[11:15]
-                work += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
-                work += sum(map(int, (process / "io").read_bytes().split()[1:4:2])) / (1 << 20)
-    return work
+                pids.append(process.name)
+    return work_of(pids)[0]
 
 
 def _unread(slot: str) -> str:
