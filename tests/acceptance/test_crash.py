@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -95,12 +96,13 @@ def test_changes_and_destroy_with_data(own_folder: Path) -> None:
     with stack_in(own_folder, "c-change", deadline=DEADLINE) as stack:
         stack.write(UNTUNED, sentinel=NONE)
         stack.up()
-        with writing(stack.dsn()):
+        setting = f"patroni.{stack.name}: set postgresql.parameters.max_connections"
+        with writing(stack.dsn()), patch.dict(stack.environment, UNDISTURBED=setting):
             stack.write(GROWN if grows else {**GROWN, "etcd": UNTUNED["etcd"]}, sentinel=NONE)
             killed = killed_at_every_step(stack, "up")
         assert killed >= both(
             {
-                f"patroni.{stack.name}: set postgresql.parameters.max_connections",
+                setting,
                 *of_etcd(
                     f"machine.etcd-2: announce etcd-2 to etcd cluster {stack.name} as a learner",
                     "machine.etcd-2: promote etcd-2 to a voting member",

@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -43,23 +44,25 @@ NO_POINT_LEFT = "no end in sight"
 class Killer:
     """`points` is a file with a line for each point at which a run died.
 
-    It dies only at points whose names begin with `only`.
+    It dies only at points whose names begin with `only`. A step that dies with another one may
+    have done its work and never run again, so nobody dies while the one in `UNDISTURBED` runs.
     """
 
     def __init__(self, points: Path, only: str = "") -> None:
         self._points = points
         self._only = only
         self._known = set(points.read_text().splitlines()) if points.exists() else set()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
 
     def step(self, change: Change, step: Step, run: apply.Run) -> None:
         """The engine's own, with two points at which to die around what the step does."""
         name = f"{change.address}: {step.title.partition(': ')[0]}"
 
         def watched() -> None:
-            self._point(f"before {name}")
-            step.run()
-            self._point(f"after {name}")
+            with self._lock if name == os.environ.get("UNDISTURBED") else nullcontext():
+                self._point(f"before {name}")
+                step.run()
+                self._point(f"after {name}")
 
         ORIGINAL(change, replace(step, run=watched), run)
 
