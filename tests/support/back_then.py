@@ -29,7 +29,8 @@ def clock_behind() -> Iterator[None]:
     """Authorities and certificates are made with a clock that is `BEHIND` seconds behind."""
     then = datetime.now(UTC) - timedelta(seconds=float(os.environ["BEHIND"]))
     with patch(
-        "pgstead.engine.secrets.materials.Authorities", lambda rows, _: Authorities(rows, then)
+        "pgstead.engine.secrets.materials.Authorities",
+        lambda rows, _, *more: Authorities(rows, then, *more),
     ):
         yield
 
