@@ -134,9 +134,10 @@ def test_a_patroni_that_died_beside_its_standby_keeps_the_parameters(
     wait(lambda: patroni() not in (killed, "0"), deadline=60, what="another Patroni")
     cluster.healthy()
     cluster.stack.run("switchover", "--yes", "--to", successor)
-    wait(lambda: keepalives() == before, deadline=90, what="the parameters to be as before")
+    assert keepalives() == before
     assert cluster.healthy()[0] == successor
-    assert "is reloaded" in cluster.stack.run("logs", successor, "agent").stdout
+    assert keepalives() == before
+    assert "is reloaded" not in cluster.stack.run("logs", successor, "agent").stdout
 
 
 def test_the_successor_dies_before_anybody_has_its_timeline(cluster: PooledCluster) -> None:

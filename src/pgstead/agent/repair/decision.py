@@ -68,9 +68,9 @@ def is_on_dead_timeline(logged: Iterable[str], checkpoint_timeline: int) -> bool
 def has_lost_parameters(configuration: str, parameters: Mapping[str, object]) -> bool:
     """Whether Patroni has written what its own session saw, instead of the cluster's `parameters`.
 
-    It does so after it has started beside a running standby (`load_current_server_parameters` in
-    patroni.postgresql.config). Settings that the session overrides are then missing. The sign of
-    it is that those of TCP are 0, as on every Unix socket.
+    It does so if it has started beside a running standby before it got patroni/running_server.py.
+    Settings that the session overrides are then missing. The sign of it is that those of TCP are
+    0, as on every Unix socket.
     """
     zeros = re.findall(r"^(tcp_\w+) = '0'$", configuration, re.MULTILINE)
     return any(re.search("[1-9]", str(parameters.get(name, 0))) for name in zeros)
