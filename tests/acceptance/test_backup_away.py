@@ -98,7 +98,8 @@ def test_without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
             stack.run("switchover", str(stack.file), "--yes")
             assert stack.leader() != leader
             ledger.goes_on()
-            fill(stack, 10)
+            told(stack, "WAL was dropped to keep the disk from filling")  # after half a minute
+            fill(stack, 10)  # only the checkpoints after that free it
         assert ledger.interruptions == 1
         told(stack, "WAL was dropped to keep the disk from filling")
         for machine in stack.roles():
