@@ -20,6 +20,8 @@ LOGIN = {"password": "a-long-password"}
 _ORDERS = b"CREATE TABLE IF NOT EXISTS orders (); GRANT ALL ON orders TO public"
 _GROWING_SECONDS = 6
 """The pools take their reserve after 3 s."""
+_GROWN_SECONDS = 2
+"""Without a new session. A busy machine needs longer for all logins than `_GROWING_SECONDS`."""
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
@@ -136,4 +138,5 @@ def locked_tenants(
             for client in locked.clients[first:]:
                 client.pgconn.send_query(b"TABLE orders")
             eventually(partial(locked.waiting, _GROWING_SECONDS, names[0]), 60)
+        eventually(lambda: locked.waiting(_GROWN_SECONDS) == locked.waiting(), 60)
         yield locked
