@@ -65,6 +65,21 @@ def test_an_update_is_found_and_undone_and_a_refusal_offers_the_old_table(
 
 
 @pytest.mark.exhaustive
+def test_a_column_that_each_write_changes_is_kept(stack: Stack, uri: str) -> None:
+    execute(uri, *(statement.replace("orders", "items") for statement in ORDERS))
+    stack.run("backup", str(stack.file))
+    execute(uri, "UPDATE items SET price = 0, visits = visits + 1")
+    execute(uri, "UPDATE items SET visits = visits + 1 WHERE id <= 5")
+    mistake = stack.json("undo", str(stack.file), "--table", "items")[1]["id"]
+    words = ("undo", str(stack.file), str(mistake))
+    assert "--keep-column visits" in stack.run(*words, "--dry-run").stderr
+    assert "vists" in stack.run(*words, "--yes", "--keep-column", "vists", code=2).stderr
+    stack.run(*words, "--yes", "--keep-column", "visits")
+    rows = "SELECT count(*) FROM items WHERE price = id GROUP BY visits ORDER BY visits"
+    assert execute(uri, rows) == [1995, 5]
+
+
+@pytest.mark.exhaustive
 def test_a_dropped_database_is_looked_at_and_comes_back_despite_kills(
     stack: Stack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
