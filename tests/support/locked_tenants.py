@@ -58,8 +58,11 @@ def made_by_hand(direct: str, poolers: Sequence[str], names: Sequence[str]) -> I
 
 
 @contextmanager
-def busy_tenant(pooled: str, name: str, clients: int = 200, seconds: float = 1) -> Iterator[None]:
-    """Its pool never has an unused connection. An error of a client is raised at the end."""
+def busy_tenant(pooled: str, name: str, clients: int = 300, seconds: float = 1) -> Iterator[None]:
+    """Its pool never has an unused connection. An error of a client is raised at the end.
+
+    A pool grows only while clients wait for 3 s, which 300 of them do up to 75 connections.
+    """
     ended = Event()
 
     def work() -> None:
