@@ -152,9 +152,9 @@ def _gives_up(
     return said
 
 
-def _freezing(stack: Stack, role: str) -> Callable[[ExitStack], object]:
+def _freezing(stack: Stack, role: str, *others: str) -> Callable[[ExitStack], object]:
     machines = [name for name, one in stack.roles().items() if one.endswith(role)]
-    found = [one for name in machines for one in processes(stack, name).values()]
+    found = [one for name in (*machines, *others) for one in processes(stack, name).values()]
     assert found
     return lambda lasting: lasting.enter_context(frozen(*found))
 
@@ -174,11 +174,17 @@ def _a_cut_over_gives_up(stack: Stack, shop: Shop) -> None:
 
     gives_up(lock, "waiting for a lock that process")
     gives_up(_freezing(stack, "standby"), "waiting for a synchronous standby")
-    _gives_up(stack, steps.cut_over, _freezing(stack, "leader"), "the server to answer")
-    shop.goes_on(0)
-    eventually(lambda: str(stack.status()["imports"]).count("following") == 2, 120)
-    stack.becomes_whole(120)
-    importing(stack)
+
+    def loses_the_leader(words: str, *also_frozen: str) -> None:
+        said = _gives_up(stack, steps.cut_over, _freezing(stack, "leader", *also_frozen), words)
+        assert said[-1].endswith("serves again")
+        shop.goes_on(0)
+        eventually(lambda: str(stack.status()["imports"]).count("following") == 2, 120)
+        stack.becomes_whole(120)
+        importing(stack)
+
+    loses_the_leader("the target, .* the server to answer", "sentinel")
+    loses_the_leader("the target, .* connection")  # the sentinel powers it off
 
 
 def _a_killed_cut_over_is_an_alert(old: Source, stack: Stack, hook: Hook) -> None:
