@@ -287,7 +287,11 @@ def test_the_advice_leads_to_a_cut_over_with_the_same_answers(own_folder: Path) 
         stack.up()
         told = importing(stack)
         assert "need `bypassrls: true` in the stack file's `roles`: legacy" in told
-        assert "need no `connection_limit` in the stack file's `roles`: legacy" in told
+        asked = "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'deputy'"
+        share = sql(sides.admin, asked, "postgres")
+        raises = "here, which `connection_limit` in the stack file's `roles` can raise"
+        assert f"no connection limit in the source, and one of 1 {raises}: legacy " in told
+        assert f"and one of {share} {raises}: deputy, shopkeeper " in told
         assert "refuses these roles, but no `access` rule: deputy" in told
         assert "not connected now, have another password here: boss" in told
         legacy = old.uri("legacy", WORD)

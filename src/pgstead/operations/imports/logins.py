@@ -311,8 +311,17 @@ class _Review:
         findings: dict[str, list[str]] = {}
         for name in copied:
             for key, value in self._keys(name).items():
-                setting = f"no `{key}`" if value == -1 else f"`{key}: {_yaml(value)}`"
-                words = f"to be as in the source, these need {setting} in the stack file's `roles`"
+                if value == -1:  # without the key, a role would keep its limit, or get its share
+                    words = (
+                        "these have no connection limit in the source, and one of"
+                        f" {here[name].connection_limit} here, which `{key}` in the stack file's"
+                        " `roles` can raise"
+                    )
+                else:
+                    words = (
+                        f"to be as in the source, these need `{key}: {_yaml(value)}` in the stack"
+                        " file's `roles`"
+                    )
                 findings.setdefault(words, []).append(name)
         older = self.server.major < _FIRST_WITH_NARROW_CREATEROLE <= self.ends.here.major
         yield from _listed(
