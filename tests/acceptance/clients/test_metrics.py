@@ -65,6 +65,9 @@ class Prometheus:
         """Whether it has collected every page."""
         try:
             found = self.ask("up")
+        except urllib.error.HTTPError as error:  # it is still starting
+            error.close()
+            return False
         except OSError:  # it does not listen yet
             return False
         return len(found) == 6 and all(one["value"][1] == "1" for one in found)
@@ -115,6 +118,7 @@ def status_of(job: dict[str, Any], path: str, login: str = "", method: str = "GE
         with urllib.request.urlopen(request, context=context) as answer:
             return int(answer.status)
     except urllib.error.HTTPError as error:
+        error.close()
         return error.code
 
 

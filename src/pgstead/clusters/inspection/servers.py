@@ -1,7 +1,7 @@
 """Ask all servers of a stack at once, also when they are full, locked or frozen.
 
-A server gets one connection at a time: only three are reserved for superusers, and Patroni may need
-one.
+A server gets one connection at a time: it may have only three reserved for superusers, and Patroni
+may need one.
 """
 
 from __future__ import annotations
