@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pgstead import agent
 from pgstead.agent.rebuild.conditions import (
     LeaderWal,
     Rebuild,
@@ -190,6 +191,24 @@ def test_old_data_is_kept_once_however_often_it_is_tried(data: Data) -> None:
         "first",
         "came since",
     ]
+
+
+def test_old_data_is_kept_although_a_file_goes_meanwhile(
+    data: Data, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """cp takes a link that leads nowhere for a file that was deleted after it had listed it."""
+    folder = Path(data.folder)
+    (folder / "postmaster.pid").symlink_to("gone")
+    with pytest.raises(PlatformError, match=r"cannot be kept: .*postmaster\.pid"):
+        data.keep()
+    assert list(folder.parent.iterdir()) == [folder]
+    cp = folder.with_name("cp")
+    cp.write_text('#!/bin/sh\n/bin/cp "$@" || { rm "$3/postmaster.pid"; exit 1; }\n')
+    cp.chmod(0o755)
+    monkeypatch.setenv("PATH", str(cp.parent), prepend=":")
+    kept = folder.with_name("kept")
+    run(agent.command("rebuild/keep-data.sh", data.folder, str(kept), KEPT), timeout=60)
+    assert sorted(file.name for file in kept.rglob("*")) == ["1", "PG_VERSION", "pg_wal"]
 
 
 def test_a_server_that_runs_keeps_its_folder(data: Data) -> None:
