@@ -81,7 +81,8 @@ def test_a_member_whose_patroni_could_not_start_again_is_named(lab: Lab, stack: 
     standby = next(name for name, role in stack.roles().items() if role != "leader")
     host = host_of(lab, stack, standby)
     environment = f"/var/lib/pgstead/{stack.name}/{standby}/opt/patroni/newest"
-    (packages,) = host.run("sh", "-c", f"ls -d {environment}/lib/python3*").stdout.split()
+    python = host.run("readlink", "/usr/bin/python3").stdout.strip()
+    packages = f"{environment}/lib/{python}"  # another test leaves a former Python's beside them
     host.run("mv", packages, f"{packages}.former")
     try:
         host.run("touch", "/usr/bin/python3")
