@@ -372,7 +372,7 @@ def test_sites_that_are_lost_for_good_are_made_anew(own_folder: Path) -> None:
         with two_sites(own_folder, "t-anew", backup=backup) as (first, second):
             ask(first, "CREATE TABLE kept AS SELECT 1 AS id")
             is_there = "SELECT to_regclass('kept') IS NOT NULL"
-            wait(lambda: ask(second, is_there)[0][0], deadline=30, what="a table")
+            wait(lambda: ask(second, is_there)[0], deadline=30, what="a table")
             first.run("stop", str(first.file), "--yes")
             promote(second, "--accept-loss")
             first.run("destroy", str(first.file), "--yes", "--delete-data")
