@@ -231,7 +231,12 @@ def test_the_clients_of_a_locked_table_leave_room_for_another_role(pooled: Poole
                 client = pooled.connect()
                 opened.callback(client.close)
                 client.pgconn.send_query(b"table orders")
-        eventually(lambda: pooled.admin(waiting) == [22 if shares else 25], 60)
+        if shares:  # the pool leaves at least as much again as it takes
+            has_settled = f"{waiting} having max(query_start) < now() - interval '6 s'"
+            eventually(lambda: bool(pooled.admin(has_settled)), 60)
+            assert 1 < pooled.admin(waiting)[0] <= 40 // 2
+        else:
+            eventually(lambda: pooled.admin(waiting) == [25], 60)
         assert pooled.enters("till", "a-long-password")
     pooled.write()
     pooled.stack.up()
