@@ -9,6 +9,7 @@ from __future__ import annotations
 import shutil
 import ssl
 import tempfile
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -243,8 +244,9 @@ def statistics(place: Cell, wanted: Machine, folder: Path) -> str | None:
 
 def without_its_password_nothing_is_pulled(place: Cell, images: Registry) -> None:
     """A machine trusts the registry after its first boot, but is not logged in."""
-    with pytest.raises(OSError, match="401"):
+    with pytest.raises(urllib.error.HTTPError, match="401") as refused:
         images.ask("GET", "/v2/", password="another")
+    refused.value.close()
     done = place.run("podman", "pull", f"{images.address}/haproxy:3.0", code=None)
     assert done.returncode != 0
     assert "unauthorized" in done.stderr or "authentication required" in done.stderr
